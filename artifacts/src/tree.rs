@@ -142,6 +142,18 @@ impl SourceTree {
         &self.entries
     }
 
+    /// The chunks that hold its files. A chunk of several small files is repeated.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = Digest> {
+        let chunks = self.entries.iter().flat_map(|entry| match &entry.kind {
+            EntryKind::File { place, .. } => match place {
+                FileLocation::Packed { chunk, .. } => std::slice::from_ref(chunk),
+                FileLocation::Chunks(chunks) => chunks.as_slice(),
+            },
+            EntryKind::Symlink { .. } | EntryKind::EmptyFolder => &[],
+        });
+        chunks.copied()
+    }
+
     /// The entry at `path`.
     pub fn get(&self, path: &str) -> Option<&TreeEntry> {
         self.entries
@@ -327,11 +339,13 @@ impl ArtifactStore {
         entries.sort_by(|a, b| a.path.cmp(&b.path));
         check(&entries)?;
         let content = batch.finish()?;
-        let record = rmp_serde::to_vec(&SourceTree {
+        let tree = SourceTree {
             version: VERSION,
             entries,
-        })
-        .expect("a tree has only texts, numbers and lists");
+        };
+        // The list's manifest does not name these chunks, so storing the list does not upload them.
+        self.send_chunks(tree.chunks())?;
+        let record = rmp_serde::to_vec(&tree).expect("a tree has only texts, numbers and lists");
         let list = self.put_bytes(&record)?;
         Ok(StoredBlob {
             new_chunks: list.new_chunks + content.chunks,

@@ -122,12 +122,28 @@ impl ArtifactStore {
             all.push(last);
             return upstream.store(all).map_err(refused);
         }
-        let chunks = self.missing_in_farm(manifest)?;
-        let groups: Vec<&[Digest]> = chunks.chunks(TOGETHER).collect();
+        self.send_chunks(manifest.chunks().iter().flatten().copied())?;
+        upstream.store(vec![last]).map_err(refused)
+    }
+
+    /// Makes chunks durable upstream, sending only those that the farm lacks.
+    pub(crate) fn send_chunks(
+        &self,
+        chunks: impl Iterator<Item = Digest>,
+    ) -> Result<(), StoreError> {
+        let Some(upstream) = &self.inner.upstream else {
+            return Ok(());
+        };
+        let chunks: Vec<Digest> = chunks.collect::<BTreeSet<_>>().into_iter().collect();
+        let Some(first) = chunks.first() else {
+            return Ok(());
+        };
+        let refused = |err| StoreError::upstream("store", &StoreObject::Chunk(*first), err);
+        let missing = upstream.missing(&chunks).map_err(refused)?;
+        let groups: Vec<&[Digest]> = missing.chunks(TOGETHER).collect();
         in_parallel(&groups, |group| {
             upstream.store(self.files(group)?).map_err(refused)
-        })?;
-        upstream.store(vec![last]).map_err(refused)
+        })
     }
 
     /// Returns the distinct chunks of a blob that the farm's store lacks.

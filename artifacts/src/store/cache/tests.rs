@@ -130,6 +130,25 @@ fn what_one_machine_stores_another_reads() {
 }
 
 #[test]
+fn the_files_of_a_tree_reach_the_farm_with_its_list() {
+    let ground = Ground::new();
+    let contents = [("small", noise(100)), ("large", noise(3 << 20))];
+    let files = contents.iter().map(|(path, bytes)| crate::SourceFile {
+        path: (*path).to_owned(),
+        source: crate::FileSource::Bytes {
+            bytes: bytes.clone(),
+            executable: false,
+        },
+    });
+    let stored = ground.cache("one").put_files(files.collect()).unwrap();
+    let other = ground.cache("two");
+    let tree = other.tree(stored.blob).unwrap();
+    for (path, bytes) in contents {
+        assert!(other.read_file(&tree, path, 4 << 20).unwrap() == bytes);
+    }
+}
+
+#[test]
 fn only_chunks_that_the_farm_lacks_are_sent() {
     let ground = Ground::new();
     let cache = ground.cache("one");
