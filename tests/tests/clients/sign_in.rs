@@ -79,12 +79,16 @@ async fn a_person_signs_in_with_a_code_and_on_the_pages_and_is_what_the_teams_sa
     let said = farm.folder().join("provider.log");
     let back = format!("http://{address}/sign-in/callback");
     let listen = port.base().to_string();
-    let provider = node("provider.mjs", &[&listen, &back], &modules)
-        .stdout(fs::File::create(&said)?)
-        .stderr(Stdio::null())
-        .spawn()?;
-    let provider = Own(provider);
-    line(&said, "ready")?;
+    let start_provider = || -> Result<Own> {
+        let provider = node("provider.mjs", &[&listen, &back], &modules)
+            .stdout(fs::File::create(&said)?)
+            .stderr(Stdio::null())
+            .spawn()?;
+        let provider = Own(provider);
+        line(&said, "provider ready")?;
+        Ok(provider)
+    };
+    let provider = start_provider()?;
 
     // At the terminal: the user may use another machine's browser.
     let home = farm.folder().join("ann");
@@ -116,6 +120,42 @@ async fn a_person_signs_in_with_a_code_and_on_the_pages_and_is_what_the_teams_sa
     let walked = node("person.mjs", &[&start, &issuer], &modules).output()?;
     let walked = String::from_utf8_lossy(&walked.stdout).into_owned();
     ensure!(walked.contains("ann@example.com"), "{walked}");
+
+    // ID tokens that the provider issued itself.
+    let job = farm.folder().join("job");
+    fs::create_dir_all(&job)?;
+    let issued = |kind: &str| -> Result<String> {
+        let prefix = format!("{kind}-token ");
+        Ok(line(&said, &prefix)?.replace(&prefix, ""))
+    };
+    let exchange = |token: &str| {
+        let cli = Cli::new(&oast, &job).env("OAST_ID_TOKEN", token);
+        cli.run(&["login", "--addr", &address])
+    };
+    let before = issued("valid")?;
+    let admitted = exchange(&before)?;
+    ensure!(admitted.code == 0, "{admitted:?}");
+    for (kind, reason) in [
+        ("expired", "has expired"),
+        ("foreign", "another service"),
+        ("forged", "did not sign"),
+    ] {
+        exchange(&issued(kind)?)?.failed(4, &[reason])?;
+    }
+
+    // The provider rotates its key. Members ask for new keys at most every ten seconds.
+    drop(provider);
+    let provider = start_provider()?;
+    let after = issued("valid")?;
+    until_blocking("a token of the new key to be admitted", STARTED, || {
+        let tried = exchange(&after)?;
+        Ok(seen((tried.code == 0).then_some(()), format!("{tried:?}")))
+    })?;
+    exchange(&before)?.failed(4, &["did not sign"])?;
+    until_blocking("the denials in the audit log", STARTED, || {
+        let log = farm.cli().good(&["audit", "--output", "json"])?;
+        Ok(seen(log.contains("has expired").then_some(()), &log))
+    })?;
 
     // Without the provider, new sign-ins fail and existing tokens keep working.
     drop(provider);
