@@ -79,7 +79,7 @@ use live_state::LeaderSight;
 /// Messages that may wait in a stream for a slow client.
 const STREAM_QUEUE: usize = 8;
 /// How often a stream revalidates its token.
-const KNOWN_FOR: Duration = Duration::from_secs(2);
+pub(crate) const KNOWN_FOR: Duration = Duration::from_secs(2);
 
 /// The dependencies of the API.
 pub struct ApiContext {

@@ -5,6 +5,7 @@
 //! scan ([`refs`]), the only path from a branch to a run. If a member dies after receiving a push,
 //! the next scan finds it.
 
+mod guard;
 pub mod host;
 pub mod lfs;
 pub mod pack;

@@ -38,6 +38,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use super::guard::TransferGuard;
 use super::process::{GitError, git, output, parse_heads};
 use super::refs::{BranchHeads, ListRefsError, scan_and_report};
 use super::{pusher, remark};
@@ -242,6 +243,7 @@ pub(super) struct AdmittedRequest {
     name: RepositoryName,
     repository: RepositorySpec,
     principal: Principal,
+    pub(super) guard: TransferGuard,
     pub(super) place: PathBuf,
 }
 
@@ -311,6 +313,7 @@ impl GitHost {
             })?;
         }
         Ok(AdmittedRequest {
+            guard: TransferGuard::new(self.farm.clone(), token, principal.clone()),
             name,
             repository,
             principal,
@@ -473,9 +476,10 @@ async fn exchange(
         .is_some_and(|encoding| encoding.as_bytes() == b"gzip");
     // Git reads the whole request before it responds, but its pipe is small, so feed it
     // concurrently with reading.
+    let body = admitted.guard.wrap(request.into_body());
     host.tasks
         .spawn("git-request", TaskPolicy::BACKGROUND, async move {
-            if let Err(error) = feed(request.into_body(), stdin, compressed).await {
+            if let Err(error) = feed(body, stdin, compressed).await {
                 warn!(%error, "A git request ended early.");
             }
         });
@@ -521,7 +525,7 @@ async fn exchange(
             let _ = child.wait().await;
         });
     let stream = tokio_stream::wrappers::ReceiverStream::new(body);
-    (head, Body::from_stream(stream)).into_response()
+    (head, admitted.guard.wrap(Body::from_stream(stream))).into_response()
 }
 
 /// Writes the decompressed request body to git, then closes its input.

@@ -227,7 +227,7 @@ async fn download(
                 (CONTENT_LENGTH, len.to_string()),
             ];
             let pieces = ReaderStream::with_capacity(file, PIECE_BYTES);
-            (head, Body::from_stream(pieces)).into_response()
+            (head, admitted.guard.wrap(Body::from_stream(pieces))).into_response()
         }
         Err(err) if err.kind() == io::ErrorKind::NotFound => lacks(),
         Err(err) => lfs_response(StatusCode::INTERNAL_SERVER_ERROR, err.to_string()),
@@ -246,7 +246,8 @@ async fn upload(
         Ok(admitted) => admitted,
         Err(refused) => return refused,
     };
-    match store(&host, &admitted, &oid, request.into_body()).await {
+    let body = admitted.guard.wrap(request.into_body());
+    match store(&host, &admitted, &oid, body).await {
         Ok(()) => StatusCode::OK.into_response(),
         Err(UploadRejection::Content(why)) => lfs_response(StatusCode::UNPROCESSABLE_ENTITY, why),
         Err(UploadRejection::Disk(error)) => {

@@ -1,0 +1,60 @@
+//! Ends a Git transfer when its token expires, is revoked or loses a role.
+
+use std::io;
+
+use axum::body::Body;
+use futures_util::StreamExt as _;
+use oast_daemon::secret::Secret;
+use oast_model::principal::Principal;
+
+use crate::api::{KNOWN_FOR, auth};
+use crate::ledger_client::LedgerClient;
+
+/// The token that admitted a request, and the roles that it had then.
+#[derive(Clone)]
+pub(super) struct TransferGuard {
+    farm: LedgerClient,
+    token: Secret<String>,
+    principal: Principal,
+}
+
+impl TransferGuard {
+    pub(super) fn new(farm: LedgerClient, token: String, principal: Principal) -> TransferGuard {
+        TransferGuard {
+            farm,
+            token: Secret::new(token),
+            principal,
+        }
+    }
+
+    /// The same body, which fails once the token is no longer accepted.
+    pub(super) fn wrap(&self, body: Body) -> Body {
+        let start = (
+            body.into_data_stream(),
+            Box::pin(self.clone().until_refused()),
+        );
+        let pieces = futures_util::stream::unfold(Some(start), async |state| {
+            let (mut pieces, mut refused) = state?;
+            let piece = tokio::select! {
+                // Biased: a fast transfer always has a piece ready.
+                biased;
+                () = &mut refused => Err(io::Error::other("the token is no longer valid")),
+                piece = pieces.next() => piece?.map_err(io::Error::other),
+            };
+            let rest = piece.is_ok().then_some((pieces, refused));
+            Some((piece, rest))
+        });
+        Body::from_stream(pieces)
+    }
+
+    async fn until_refused(self) {
+        loop {
+            self.farm.clock().sleep(KNOWN_FOR).await;
+            let now = self.farm.clock().wall();
+            let holder = auth::holder(&self.farm.view(), self.token.expose(), now);
+            if !holder.is_some_and(|holder| holder.covers(&self.principal)) {
+                return;
+            }
+        }
+    }
+}
