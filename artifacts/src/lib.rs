@@ -20,6 +20,7 @@
 )]
 
 mod blob;
+mod contents;
 mod logs;
 mod manifest;
 mod notes;
@@ -30,6 +31,7 @@ mod tree;
 pub mod vhd;
 
 pub use blob::{BlobReader, ReadAt, StoredBlob};
+pub use contents::{ArtifactContents, ContentsError};
 pub use logs::{
     LogCourier, LogReader, LogRecord, LogSegmentError, LogStream, LogWriter, MAX_PAYLOAD_BYTES,
     MAX_SEGMENT_BYTES, ReadLogs, SegmentKey,

@@ -5,6 +5,7 @@
 //! <root>/manifests/<digest>                the chunk list of one blob (manifest.rs)
 //! <root>/logs/<run>/<task>/<attempt>.log   append-only records of one attempt (logs.rs)
 //! <root>/azure/debts/<name>.json           notes shared between workers (notes.rs)
+//! <root>/uploads/<tree>.<team>             who may run an uploaded tree (uploads.rs)
 //! <root>/tmp/                              files being written; swept by age
 //! <root>/corrupt/                          chunks that failed verification, kept for diagnosis
 //! <root>/trash/                            unreferenced objects in quarantine (collect.rs)
@@ -19,6 +20,7 @@ mod chunk;
 mod collect;
 mod object;
 mod receive;
+mod uploads;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -43,6 +45,7 @@ const TEMPORARY: &str = "tmp";
 const CORRUPT: &str = "corrupt";
 const REVOKED: &str = "revoked";
 const TRASH: &str = "trash";
+const UPLOADS: &str = "uploads";
 
 /// One hex digit of fan-out. A put syncs every folder it renamed into, so few folders make cheap
 /// puts; sixteen of 60,000 entries each are a terabyte of chunks.
@@ -167,7 +170,7 @@ impl ArtifactStore {
         upstream: Option<Arc<dyn RemoteStore>>,
     ) -> Result<Self, StoreError> {
         let store = Self::handle(root, true, upstream)?;
-        for folder in [MANIFESTS, LOGS, TEMPORARY, CORRUPT, REVOKED, TRASH] {
+        for folder in [MANIFESTS, LOGS, TEMPORARY, CORRUPT, REVOKED, TRASH, UPLOADS] {
             make_folder(&root.join(folder))?;
         }
         for shard in SHARDS {

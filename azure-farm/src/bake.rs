@@ -175,6 +175,7 @@ impl CloudBaker for AzureBaker {
             tree,
             notes: KeyInputs::default(),
             os: OsFamily::Linux,
+            parent: None,
             finished: Vec::new(),
             copies: Vec::new(),
             has_files: false,
@@ -237,6 +238,8 @@ struct ActiveBake<'a> {
     tree: SourceTree,
     notes: KeyInputs,
     os: OsFamily,
+    /// The top layer of the base, if that is an image of the farm.
+    parent: Option<CachedLayer>,
     /// Finished steps, the base first.
     finished: Vec<CachedLayer>,
     /// The state of the VM's disk after each finished step.

@@ -6,7 +6,7 @@
 //!   done         -> marker 0.0.42-westeurope.done; the record is deleted, the image stays
 //!   not renewed  -> any worker deletes its resources -> they stay absent -> the record is deleted
 //!   bake-t-7-0-12.json        the VM of a bake attempt; expires with the attempt
-//!   layer-3f0a....json        a step's snapshot; expires when unused for `azure.keep`
+//!   oast-layer-3f0a....json   a step's snapshot; expires when unused for `azure.keep`
 //! ```
 //!
 //! Records are kept in the shared artifact store, not the ledger. They describe resources private
@@ -27,15 +27,13 @@ use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupSco
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskRegistry, holding};
 use oast_daemon::telemetry::chain;
+pub(crate) use oast_model::cleanup::CleanupRecord;
+use oast_model::cleanup::DONE;
 use oast_model::time::Timestamp;
 use oast_worker::locks::KeyedLocks;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tracing::{info, warn};
 
-/// A record that is not renewed for this long is abandoned. An upload URL expires after four hours,
-/// and every other publish phase is shorter.
-const ABANDONED: Duration = Duration::from_secs(6 * 3600);
 /// Longer than any request can be in flight.
 const DELAYED: Duration = Duration::from_secs(30 * 60);
 /// Polling interval.
@@ -43,8 +41,6 @@ const EVERY: Duration = Duration::from_secs(10 * 60);
 /// Timeout for one call including retries, and for one deletion.
 const WITHIN: Duration = Duration::from_secs(15 * 60);
 
-/// Name suffix of a record's completion marker.
-const DONE: &str = ".done";
 /// How long a completion marker is kept: longer than any store write can take.
 const DONE_FOR: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -53,32 +49,6 @@ const SUBJECT: &str = "azure/debts";
 
 /// The tag that names a resource's run.
 pub(crate) const RUN: &str = "oast-run";
-
-/// The resources that one piece of work has created or will create.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CleanupRecord {
-    /// The run, as in the tag.
-    pub(crate) run: String,
-    /// Paths, with their `api-version`, of resources that may exist, in deletion order. They are
-    /// used to read and delete the resources.
-    pub(crate) resources: Vec<String>,
-    /// Untagged resources that are created along with one of `resources`. Only those that this
-    /// record lists are deleted.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) parts: Vec<String>,
-    /// Retention after last use, in milliseconds. None: delete as soon as it is abandoned.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) keep_ms: Option<u64>,
-    /// The creator no longer needs the resources.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) over: bool,
-    /// When the record was last renewed.
-    #[serde(default)]
-    pub(crate) renewed_at: u64,
-    /// The time since which all of the resources have been absent.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) absent_since: Option<u64>,
-}
 
 /// The set of all cleanup records.
 #[derive(Clone, Debug)]
@@ -226,11 +196,14 @@ impl CleanupLog {
     /// Deletes abandoned resources.
     ///
     /// # Errors
-    /// The directory cannot be read or written. Azure errors are not fatal: the next pass retries.
+    /// The records cannot be read. Other errors are not fatal: the next pass retries.
     pub async fn reap(&self) -> io::Result<()> {
         for name in self.note(NoteAct::List).await?.names {
-            if let Some(debt) = self.read(&name).await? {
-                self.reap_one(&name, debt).await?;
+            // Members deny the update if another worker has changed the record meanwhile.
+            if let Some(debt) = self.read(&name).await?
+                && let Err(err) = self.reap_one(&name, debt).await
+            {
+                warn!(name, error = %chain(&err), "Cannot update an Azure cleanup record.");
             }
         }
         Ok(())
@@ -239,8 +212,7 @@ impl CleanupLog {
     async fn reap_one(&self, name: &str, debt: CleanupRecord) -> io::Result<()> {
         let now = self.clock.wall();
         let since = |at: u64| now.since(Timestamp::from_millis(at));
-        let patience = debt.keep_ms.map_or(ABANDONED, Duration::from_millis);
-        if !debt.over && since(debt.renewed_at) < patience {
+        if !debt.is_due(now) {
             return Ok(());
         }
         if self.is_late(name, &debt).await? {
@@ -273,8 +245,8 @@ impl CleanupLog {
         Ok(())
     }
 
-    /// Whether a record may list this resource. Any worker can write records, and any reader
-    /// deletes what they list.
+    /// Whether a record may list this resource. Workers that mount the store can write any record,
+    /// and any reader deletes what they list.
     fn may_delete(&self, debt: &CleanupRecord, target: &String) -> bool {
         let id = target.to_lowercase();
         let comes_with = ["/disks/", "/networkinterfaces/"];

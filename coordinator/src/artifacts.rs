@@ -5,6 +5,7 @@
 //! place.
 
 mod access;
+mod scope;
 
 use std::path::PathBuf;
 
@@ -14,8 +15,9 @@ use oast_artifacts::{
 };
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::tls::CertificateName;
+use oast_model::cleanup::CleanupRecord;
 use oast_model::digest::Digest;
-use oast_model::ledger::Ledger;
+use oast_model::ledger::{AuditRecord, CleanupChange, Ledger};
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::note_request::Act;
 use oast_proto::worker::v1::object::Name as Named;
@@ -24,9 +26,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status};
 
+use self::scope::ContentsCache;
 use crate::api::status;
 use crate::archive::{ArchiveError, HistoryArchive};
-use crate::ledger_client::LedgerClient;
+use crate::audit::AuditQueue;
+use crate::ledger_client::{FarmView, LedgerClient};
 use crate::{git, peer_auth};
 
 /// Maximum message size: enough for the manifest of a half-tebibyte disk, or a few chunks.
@@ -45,6 +49,8 @@ pub struct ArtifactService {
     artifacts: ArtifactStore,
     git_dir: PathBuf,
     tasks: TaskRegistry,
+    notes: AuditQueue,
+    contents: ContentsCache,
 }
 
 impl ArtifactService {
@@ -55,8 +61,11 @@ impl ArtifactService {
         artifacts: ArtifactStore,
         git_dir: PathBuf,
         tasks: TaskRegistry,
+        notes: AuditQueue,
     ) -> ArtifactService {
         ArtifactService {
+            contents: ContentsCache::new(artifacts.clone()),
+            notes,
             farm,
             archive,
             artifacts,
@@ -74,6 +83,7 @@ impl ArtifactService {
     /// newer than this member's view.
     async fn require(
         &self,
+        worker: &CertificateName,
         denial: &str,
         allows: impl Fn(&Ledger) -> Result<bool, ArchiveError>,
     ) -> Result<(), Status> {
@@ -83,19 +93,104 @@ impl ArtifactService {
         let current = self.farm.read().await?;
         match allows(&current)? {
             true => Ok(()),
-            false => Err(Status::permission_denied(denial)),
+            false => Err(self.deny(worker, denial.to_owned())),
         }
     }
 
+    fn deny(&self, worker: &CertificateName, denial: String) -> Status {
+        self.notes.add(AuditRecord {
+            who: worker.name().to_owned(),
+            what: "accessed".to_owned(),
+            object: "the artifact store".to_owned(),
+            refused: denial.clone(),
+            ..AuditRecord::default()
+        });
+        Status::permission_denied(denial)
+    }
+
+    /// Denies a read unless each object belongs to a lease or shell of the worker.
+    async fn require_scope(
+        &self,
+        worker: &CertificateName,
+        objects: Vec<StoreObject>,
+    ) -> Result<(), Status> {
+        let mut outside = self.out_of_scope(self.farm.view(), worker, objects).await?;
+        if !outside.is_empty() {
+            let current = self.farm.read().await?;
+            outside = self.out_of_scope(current, worker, outside).await?;
+        }
+        outside.first().map_or(Ok(()), |object| {
+            let denial = format!("{object} belongs to no lease or shell of this worker");
+            Err(self.deny(worker, denial))
+        })
+    }
+
+    async fn out_of_scope(
+        &self,
+        view: FarmView,
+        worker: &CertificateName,
+        objects: Vec<StoreObject>,
+    ) -> Result<Vec<StoreObject>, Status> {
+        // Before cluster version 3, debug shells leave no record.
+        if !view.has_version(3) {
+            return Ok(Vec::new());
+        }
+        let (service, worker) = (self.clone(), worker.clone());
+        let check = move || -> Result<_, ArchiveError> {
+            let clock = service.farm.clock();
+            let readable = access::readable(&view, &service.archive, &worker, clock.wall())?;
+            Ok(service
+                .contents
+                .outside(readable, objects, clock.monotonic()))
+        };
+        let checked = self.tasks.blocking("check-scope", check).await;
+        Ok(checked.map_err(|lost| status::internal(&lost))??)
+    }
+
+    /// Denies a change of a cleanup record that the worker's leases do not cover.
+    async fn require_cleanup(
+        &self,
+        worker: &CertificateName,
+        subject: &str,
+        act: &NoteAct,
+    ) -> Result<(), Status> {
+        let (name, after) = match act {
+            NoteAct::List | NoteAct::Read(_) => return Ok(()),
+            NoteAct::Remove(name) => (name, None),
+            NoteAct::Write(name, text) => {
+                let record = serde_json::from_slice::<CleanupRecord>(text);
+                let record = record.map_err(|err| status::invalid("write", err.to_string()))?;
+                (name, Some(record))
+            }
+        };
+        let (subject, read) = (subject.to_owned(), NoteAct::Read(name.clone()));
+        let read = move |store: &ArtifactStore| Ok(store.note(&subject, read)?);
+        let before = self.with_store("note", read).await?.text;
+        let before = before.and_then(|text| serde_json::from_slice(&text).ok());
+        let change = CleanupChange {
+            name,
+            before: before.as_ref(),
+            after: after.as_ref(),
+        };
+        let now = self.farm.clock().wall();
+        let allows = |view: &Ledger| Ok(view.may_change_cleanup(worker.name(), change, now));
+        let denial = format!("no lease of this worker covers that change of cleanup record {name}");
+        self.require(worker, &denial, allows).await
+    }
+
     /// Denies reads to a worker that has neither a lease nor a debug shell.
-    async fn require_work(&self, worker: Option<CertificateName>) -> Result<(), Status> {
+    async fn require_work(&self, worker: Option<&CertificateName>) -> Result<(), Status> {
         let Some(worker) = worker else {
             return Ok(());
         };
         let now = self.farm.clock().wall();
-        let allows = |view: &Ledger| Ok(access::may_read(view, &worker, now));
-        self.require("this worker holds no lease and serves no shell", allows)
-            .await
+        let allows = |view: &Ledger| Ok(access::may_read(view, worker, now));
+        self.require(
+            worker,
+            "this worker holds no lease and serves no shell",
+            allows,
+        )
+        .await
     }
 
     async fn with_store<T: Send + 'static>(
@@ -161,8 +256,8 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::FindMissingRequest>,
     ) -> Result<Response<wire::FindMissingResponse>, Status> {
-        self.require_work(peer_auth::worker(&self.farm, &request)?)
-            .await?;
+        let worker = peer_auth::worker(&self.farm, &request)?;
+        self.require_work(worker.as_ref()).await?;
         let asked = request.into_inner().chunks;
         let (chunks, rest) = asked.as_chunks::<DIGEST_BYTES>();
         if !rest.is_empty() {
@@ -181,8 +276,8 @@ impl Store for ArtifactService {
         &self,
         request: Request<wire::FetchRequest>,
     ) -> Result<Response<wire::FetchResponse>, Status> {
-        self.require_work(peer_auth::worker(&self.farm, &request)?)
-            .await?;
+        let worker = peer_auth::worker(&self.farm, &request)?;
+        self.require_work(worker.as_ref()).await?;
         let mut asked = request.into_inner().objects;
         if asked.len() > OBJECTS_MAX {
             let message = format!("at most {OBJECTS_MAX} at once");
@@ -202,6 +297,11 @@ impl Store for ArtifactService {
             }
             None => false,
         });
+        if let Some(worker) = worker {
+            // Only found objects are checked, so that a lost one is not reported as forbidden.
+            let found = asked.iter().map(object).collect::<Result<_, _>>()?;
+            self.require_scope(&worker, found).await?;
+        }
         Ok(Response::new(wire::FetchResponse { objects: asked }))
     }
 
@@ -211,7 +311,8 @@ impl Store for ArtifactService {
     ) -> Result<Response<wire::PutResponse>, Status> {
         if let Some(worker) = peer_auth::worker(&self.farm, &request)? {
             let allows = |view: &Ledger| Ok(access::holds_lease(view, &worker));
-            self.require("this worker holds no lease", allows).await?;
+            self.require(&worker, "this worker holds no lease", allows)
+                .await?;
         }
         let objects = request.into_inner().objects;
         let objects = objects
@@ -233,8 +334,12 @@ impl Store for ArtifactService {
             let now = self.farm.clock().wall();
             let allows =
                 |view: &Ledger| access::owns_log(view, &self.archive, &worker, &asked, now);
-            self.require("this log belongs to no attempt of this worker", allows)
-                .await?;
+            self.require(
+                &worker,
+                "this log belongs to no attempt of this worker",
+                allows,
+            )
+            .await?;
         }
         let key = SegmentKey {
             run: asked.run,
@@ -259,16 +364,8 @@ impl Store for ArtifactService {
             None if name.is_empty() => NoteAct::List,
             None => NoteAct::Read(name),
         };
-        if let (Some(worker), NoteAct::Write(name, _)) = (worker, &act) {
-            // Cleanup runs without a lease, but it only updates and removes existing records.
-            let (subject, read) = (subject.clone(), NoteAct::Read(name.clone()));
-            let read = move |store: &ArtifactStore| Ok(store.note(&subject, read)?);
-            let allows = |view: &Ledger| Ok(access::holds_lease(view, &worker));
-            let is_leased = access::holds_lease(&self.farm.view(), &worker);
-            if !is_leased && self.with_store("note", read).await?.text.is_none() {
-                self.require("a new cleanup record needs a lease", allows)
-                    .await?;
-            }
+        if let Some(worker) = worker {
+            self.require_cleanup(&worker, &subject, &act).await?;
         }
         let note = move |store: &ArtifactStore| Ok(store.note(&subject, act)?);
         let noted = self.with_store("note", note).await?;
@@ -290,6 +387,7 @@ impl Store for ArtifactService {
             let allows =
                 |view: &Ledger| Ok(access::works_for_owner(view, &worker, &wanted.repository));
             self.require(
+                &worker,
                 "this worker does nothing for the team of that repository",
                 allows,
             )

@@ -15,6 +15,7 @@ mod claims;
 mod heartbeats;
 mod metrics;
 mod permits;
+mod possession;
 pub mod reconciler;
 mod reports;
 pub mod reservations;
@@ -27,6 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::random;
@@ -127,6 +129,7 @@ pub struct LeaderService {
     farm: LedgerClient,
     secrets: SecretStore,
     provenance_signer: ProvenanceSigner,
+    artifacts: ArtifactStore,
     clock: SharedClock,
     tasks: TaskRegistry,
     options: LeaderOptions,
@@ -160,6 +163,7 @@ impl LeaderService {
         farm: LedgerClient,
         secrets: SecretStore,
         provenance_signer: ProvenanceSigner,
+        artifacts: ArtifactStore,
         tasks: TaskRegistry,
         options: LeaderOptions,
         metrics: &MetricsRegistry,
@@ -169,6 +173,7 @@ impl LeaderService {
             farm,
             secrets,
             provenance_signer,
+            artifacts,
             clock,
             tasks,
             options,

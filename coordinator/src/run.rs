@@ -286,6 +286,7 @@ async fn run_member(
         farm.clone(),
         secrets.clone(),
         provenance_signer.clone(),
+        artifacts.clone(),
         tasks.clone(),
         options,
         &metrics,
@@ -341,6 +342,7 @@ async fn run_member(
         artifacts.clone(),
         config.git_dir(),
         tasks.clone(),
+        notes.clone(),
     );
     let (api, shortcut) = api::router(ApiContext {
         farm: farm.clone(),

@@ -23,8 +23,7 @@ use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::chain;
 use oast_model::ledger::{AuditRecord, Ledger};
 use oast_model::names::{SecretName, TeamName};
-use oast_model::pipeline::SecretRef;
-use oast_model::task::{RunOrigin, TaskAssignment, WorkOrder};
+use oast_model::task::TaskAssignment;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -318,11 +317,8 @@ impl SecretStore {
     /// values that could not be read.
     pub fn fill(&self, view: &Ledger, assignment: &mut TaskAssignment) -> Vec<SecretError> {
         let mut unread = Vec::new();
-        for name in required_secrets(&assignment.work) {
-            if !view.may_receive_secret(assignment, &name) {
-                continue;
-            }
-            match self.text(&assignment.team, &name) {
+        for (team, name) in view.secrets_for(assignment) {
+            match self.text(&team, &name) {
                 Ok(None) => {}
                 Ok(Some(text)) => {
                     assignment.secrets.insert(name.to_string(), text);
@@ -379,28 +375,6 @@ pub async fn run(
             () = shutdown.cancelled() => return,
             () = farm.clock().sleep(LOOK) => {}
         }
-    }
-}
-
-fn required_secrets(work: &WorkOrder) -> Vec<SecretName> {
-    match work {
-        WorkOrder::Source {
-            origin:
-                RunOrigin::Git {
-                    credentials: Some(SecretRef { secret }),
-                    ..
-                },
-            ..
-        } => {
-            vec![secret.clone()]
-        }
-        WorkOrder::Bake { bake, .. } => bake
-            .steps
-            .iter()
-            .flat_map(|step| step.action.secrets())
-            .map(|secret| secret.name.clone())
-            .collect(),
-        _ => Vec::new(),
     }
 }
 

@@ -69,8 +69,8 @@ pub struct LayerRecord {
     /// The disk whose root this layer is, if the base is a disk image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<BaseDisk>,
-    /// The VM's disk after the step, if the step ran on Azure. The index and data digests are then
-    /// derived from this value.
+    /// The VM's disk after the step, if the step ran on Azure. The index and data then both
+    /// address a copy of this value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub azure: Option<AzureDisk>,
 }

@@ -13,7 +13,9 @@ mod audit;
 mod batch;
 mod boundary;
 mod cache;
+mod cache_section;
 mod channel;
+mod cleanup;
 mod command;
 mod dependency;
 mod derived;
@@ -53,7 +55,8 @@ use serde::{Deserialize, Serialize};
 
 pub use access::{AccessToken, TOKEN_TTL_MAX};
 pub use audit::{AUDIT, AuditHead, AuditRecord, NOTES_MAX, chain as audit_chain};
-pub use cache::FORGET_MAX;
+pub use cache::{CacheView, FORGET_MAX};
+pub use cleanup::CleanupChange;
 pub use command::{
     BatchTerms, BeginBatch, Command, CommandRejection, CommandReply, CommandRequest, HistoryRecord,
     SubmitRun,

@@ -18,10 +18,12 @@
     )
 )]
 
+pub mod artifact;
 pub mod azure;
 pub mod bake;
 pub mod budget;
 pub mod class;
+pub mod cleanup;
 pub mod codec;
 pub mod digest;
 pub mod document;

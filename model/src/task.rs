@@ -326,6 +326,9 @@ pub struct TaskAssignment {
     /// The task's trace span.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<TraceSpan>,
+    /// The worker is reserved, so its reports must prove that it has the artifacts that they name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_proof: bool,
 }
 
 /// A request for a debug shell in the state before a step. It is not a task: nothing depends on it,

@@ -126,6 +126,7 @@ impl Api {
             })
             .map(|message| UploadTreeRequest {
                 message: Some(message),
+                team: String::new(),
             })
             .collect();
         let stream = tokio_stream(messages);

@@ -38,9 +38,11 @@ async fn what_one_worker_baked_another_goes_on_with() -> Result<()> {
     let Some(oast) = need::oast("what_one_worker_baked_another_goes_on_with") else {
         return Ok(());
     };
-    let kinds = ["source", "bake", "test", "publish"];
+    // The source worker never bakes, so the commit's files must pass through the members.
+    let kinds = ["bake", "test", "publish"];
     let plan = Plan::new(&oast).tls("30d").far_store();
-    let farm = plan.worker(&kinds).worker(&kinds).start().await?;
+    let plan = plan.worker(&kinds).worker(&kinds).worker(&["source"]);
+    let farm = plan.start().await?;
     farm.apply(TEAM).await?;
     farm.apply(REPOSITORY).await?;
     let copy = Copy::new()?;
@@ -62,6 +64,20 @@ async fn what_one_worker_baked_another_goes_on_with() -> Result<()> {
 
     // The other worker has nothing yet, and the leader dies on the way.
     farm.kill(&baker).await?;
+    // Reserved workers must also prove that they have what they report.
+    for worker in ["worker-1", "worker-2", "worker-3"] {
+        if worker != baker {
+            let reserve = [
+                "operator",
+                "worker",
+                "reserve",
+                worker,
+                "--for-team",
+                "demo",
+            ];
+            farm.cli().good(&reserve)?;
+        }
+    }
     push(&farm, &copy, "two")?;
     let second = run(&farm, "two").await?;
     let leader = farm.leader().await?;

@@ -24,6 +24,7 @@ const REPEAT_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct PendingReport {
     body: Bytes,
+    proof: Bytes,
     last: bool,
     /// Set when it was first sent.
     number: Option<u64>,
@@ -70,6 +71,11 @@ impl ReportOutbox {
 
     /// Queues a report, waiting while the lease has too many pending.
     pub async fn push(&self, token: LeaseToken, report: &TaskReport) {
+        self.push_with_proof(token, report, Bytes::new()).await;
+    }
+
+    /// Like [`ReportOutbox::push`], with a proof of possession for the report's artifacts.
+    pub async fn push_with_proof(&self, token: LeaseToken, report: &TaskReport, proof: Bytes) {
         let body = Bytes::from(report.pack());
         let last = matches!(report, TaskReport::Finished(_));
         loop {
@@ -82,6 +88,7 @@ impl ReportOutbox {
                 if queue.len() < QUEUE_MAX {
                     queue.push_back(PendingReport {
                         body: body.clone(),
+                        proof: proof.clone(),
                         last,
                         number: None,
                         sent: None,
@@ -128,6 +135,7 @@ impl ReportOutbox {
                 number,
                 token: token.as_u64(),
                 body: head.body.clone(),
+                proof: head.proof.clone(),
             });
         }
         due

@@ -8,6 +8,7 @@
 use oast_artifacts::{ArtifactStore, Digest, StoreError};
 use oast_disk::layer::manifest::{self, LayerManifestError};
 use oast_model::bake::BakedImage;
+pub use oast_model::cleanup::copy_name;
 use oast_model::ids::RunId;
 use oast_model::names::{ImageName, RegionName};
 use oast_model::pipeline::BootTest;
@@ -42,16 +43,6 @@ pub trait ImageGallery: std::fmt::Debug + Send + Sync + 'static {
         store: &ArtifactStore,
         copy: &ImageCopy,
     ) -> Result<(), AttemptError>;
-}
-
-/// The name of a cloud's copy: three numbers, each below 2^31, as Azure galleries require. It
-/// derives from the run, because the version's own number is not known yet when the copy is
-/// created, and each run publishes one version.
-#[must_use]
-pub fn copy_name(run: RunId) -> String {
-    let RunId(seq) = run;
-    let (high, low) = (seq.counter() >> 31, seq.counter() & 0x7fff_ffff);
-    format!("{}.{high}.{low}", seq.epoch())
 }
 
 /// Part of the image is missing or damaged.

@@ -13,6 +13,7 @@
 //! by the recipe, not retried) or *errored* (caused by the farm, retried).
 
 pub mod log;
+mod proof;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -36,6 +37,7 @@ use crate::config::ConfiguredSecrets;
 use crate::lease::{HeldLease, LeaderContact};
 use crate::outbox::ReportOutbox;
 use log::TaskLog;
+use proof::PossessionProver;
 
 /// Threads that outlive their attempt by more than this are logged.
 const OVERDUE: Duration = Duration::from_secs(60);
@@ -121,6 +123,7 @@ pub struct TaskAttempt {
     /// Values of the secrets that the work names.
     pub secrets: Arc<SecretValues>,
     outbox: Arc<ReportOutbox>,
+    prover: PossessionProver,
 }
 
 impl TaskAttempt {
@@ -135,12 +138,16 @@ impl TaskAttempt {
             log,
             secrets: Arc::default(),
             outbox: Arc::default(),
+            prover: PossessionProver::default(),
         }
     }
 
     /// Queues a report under this lease.
     pub async fn report(&self, report: &TaskReport) {
-        self.outbox.push(self.lease.token, report).await;
+        let proof = self.prover.prove(report).await;
+        self.outbox
+            .push_with_proof(self.lease.token, report, proof)
+            .await;
     }
 }
 
@@ -296,20 +303,27 @@ impl TaskRunner {
         let kind = kind(&assignment.work);
         // Nothing is ever sent; the sender is dropped with the attempt's last thread.
         let (working, mut over) = oneshot::channel::<Infallible>();
-        let outcome = tokio::select! {
+        let prover = PossessionProver::new(&assignment, &self.inner.options);
+        let finish = async {
+            let outcome = self.outcome(assignment, ended.clone(), working).await;
+            let name = outcome_name(&outcome);
+            let report = TaskReport::Finished(outcome);
+            (name, prover.prove(&report).await, report)
+        };
+        let finished = tokio::select! {
             // Biased: a ready result counts, unless the lease has already ended.
             biased;
             () = ended.cancelled() => None,
-            outcome = self.outcome(assignment, ended.clone(), working) => Some(outcome),
+            finished = finish => Some(finished),
         };
         let mut is_reported = false;
-        if let Some(outcome) = outcome.filter(|_| !ended.is_cancelled()) {
+        if let Some((outcome, proof, report)) = finished.filter(|_| !ended.is_cancelled()) {
             // The code that removes the token sends the report; `drain` may have been first.
             is_reported = self.running().remove(&token).is_some();
             if is_reported {
-                info!(kind, outcome = outcome_name(&outcome), "Attempt finished.");
-                let report = TaskReport::Finished(outcome);
-                self.inner.options.outbox.push(token, &report).await;
+                info!(kind, outcome, "Attempt finished.");
+                let outbox = &self.inner.options.outbox;
+                outbox.push_with_proof(token, &report, proof).await;
             }
         }
         let clock = &*self.inner.options.clock;
@@ -370,6 +384,7 @@ impl TaskRunner {
         }
         log.spawn_uploader(&options.tasks);
         let attempt = TaskAttempt {
+            prover: PossessionProver::new(&assignment, options),
             task: assignment.task,
             run: assignment.run,
             lease: HeldLease::new(assignment.token, ended, options.contact.clone()),

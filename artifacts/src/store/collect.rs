@@ -110,6 +110,7 @@ impl ArtifactStore {
                 &mut collected,
             )?;
         }
+        self.remove_stale_uploads()?;
         Ok(collected)
     }
 
@@ -221,6 +222,11 @@ impl ArtifactStore {
 
     fn trash_path(&self, object: StoreObject) -> Utf8PathBuf {
         self.inner.root.join(TRASH).join(object.to_string())
+    }
+
+    /// Whether a blob's manifest is in the trash, from which it can still return.
+    pub(super) fn is_trashed(&self, blob: Digest) -> bool {
+        self.trash_path(StoreObject::Manifest(blob)).exists()
     }
 
     /// Opens a trashed object that is needed again, and restores it.

@@ -68,6 +68,16 @@ impl ActiveBake<'_> {
                 let record = record
                     .transpose()
                     .map_err(|err| AttemptError::error(&err))?;
+                self.parent = top.zip(record.as_ref()).map(|(top, record)| CachedLayer {
+                    key: record.key,
+                    parent: record.parent,
+                    below: record.below,
+                    manifest: *top,
+                    size: record.size,
+                    title: self.title(0),
+                    worker: self.bake_context.worker.clone(),
+                    made_at: self.bake_context.clock.wall(),
+                });
                 let copy = record.and_then(|record| Some((record.azure?, record.key)));
                 let (copy, key) = copy.ok_or_else(|| {
                     AttemptError::failed(format!(
@@ -144,15 +154,17 @@ impl ActiveBake<'_> {
         keys: &[Digest],
         base: BootSource,
     ) -> Result<(), AttemptError> {
-        let known = match self.request.no_cache {
+        let mut known = match self.request.no_cache {
             true => BTreeMap::new(),
             false => {
                 self.bake_context
                     .finder
-                    .find(keys, self.attempt.lease.token)
+                    .find(0, keys, self.attempt.lease.token)
                     .await
             }
         };
+        // Starting from this very layer is what lets a revocation of the base reach the image.
+        known.extend(self.parent.take().map(|layer| (layer.key, layer)));
         let mut found = self.cached_prefix(keys, known);
         // Only the last snapshot must exist, because it includes the earlier steps.
         while let Some((layer, Some(copy))) = found.last() {

@@ -135,7 +135,7 @@ pub(super) fn run_of(attempt: &TaskAttempt) -> String {
 
 /// The name of an attempt's cleanup record.
 pub(super) fn cleanup_record_name(attempt: &TaskAttempt) -> String {
-    format!("bake-{}-{}", attempt.task, attempt.lease.token)
+    oast_model::cleanup::attempt_record_name(attempt.task, attempt.lease.token)
 }
 
 impl AzureBaker {

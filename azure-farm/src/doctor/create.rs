@@ -347,7 +347,12 @@ struct NoLayers;
 
 #[async_trait::async_trait]
 impl LayerLookup for NoLayers {
-    async fn find(&self, _keys: &[Digest], _token: LeaseToken) -> BTreeMap<Digest, CachedLayer> {
+    async fn find(
+        &self,
+        _first_step: usize,
+        _keys: &[Digest],
+        _token: LeaseToken,
+    ) -> BTreeMap<Digest, CachedLayer> {
         BTreeMap::new()
     }
 

@@ -31,7 +31,12 @@ pub struct Nobody;
 
 #[async_trait::async_trait]
 impl LayerLookup for Nobody {
-    async fn find(&self, _keys: &[Digest], _token: LeaseToken) -> BTreeMap<Digest, CachedLayer> {
+    async fn find(
+        &self,
+        _first_step: usize,
+        _keys: &[Digest],
+        _token: LeaseToken,
+    ) -> BTreeMap<Digest, CachedLayer> {
         BTreeMap::new()
     }
 
@@ -314,6 +319,7 @@ async fn an_image_of_an_image_runs_all_of_its_steps_however_many_there_are() {
     let (worker, _) = farm.worker_with(i64::MAX, Death::Before, more);
     let mut asked = request(&stage, OsFamily::Linux, "echo last");
     let image = farm.bake(&worker, 1, &asked).await.expect("baked");
+    let top = image.layers.last().copied();
 
     asked.images = vec![NamedImage {
         version: "web:1".parse().expect("a version"),
@@ -331,7 +337,12 @@ async fn an_image_of_an_image_runs_all_of_its_steps_however_many_there_are() {
         ))))
     };
     asked.bake.steps = (0..30).map(step).collect();
-    farm.bake(&worker, 2, &asked).await.expect("baked");
+    let child = farm.bake(&worker, 2, &asked).await.expect("baked");
+    assert_eq!(
+        child.layers.first().copied(),
+        top,
+        "revocation follows this"
+    );
     for number in 0..30 {
         assert_eq!(farm.runs(&format!("echo more {number}.")), 1);
     }

@@ -317,7 +317,7 @@ async fn local(
         note(format!("Uploading {changes}{since}."));
     }
     inputs::check(&pipeline, &start.vars, &tree, &start.dir)?;
-    let stored = upload::upload(&client, &tree).await?;
+    let stored = upload::upload(&client, &tree, &own).await?;
     Ok(Some(v1::SubmitRunRequest {
         team: own,
         tree: stored.tree,

@@ -244,9 +244,10 @@ impl Runs for ApiService {
     ) -> Result<Response<v1::UploadTreeResponse>, Status> {
         let caller = caller(&request)?;
         caller.may_somewhere(AccessVerb::Run)?;
-        self.store_upload(request.into_inner())
-            .await
-            .map(Response::new)
+        tokio::select! {
+            stored = self.store_upload(&caller, request.into_inner()) => stored.map(Response::new),
+            status = self.until_refused(&caller) => Err(status),
+        }
     }
 
     type OpenShellStream = ResponseStream<v1::ShellOutput>;

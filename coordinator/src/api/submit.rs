@@ -68,13 +68,16 @@ pub(super) struct RecentTrees(Mutex<KnownTrees>);
 
 #[derive(Debug, Default)]
 struct KnownTrees {
-    trees: BTreeSet<Digest>,
+    /// Each tree with the team that it was checked for.
+    trees: BTreeSet<(Digest, Option<TeamName>)>,
     /// When the first of them was looked up.
     since: Duration,
 }
 
 impl RecentTrees {
-    fn has(&self, api: &ApiService, tree: Digest) -> bool {
+    /// Whether the store has a tree and, if a team is given, it was uploaded for that team.
+    fn has(&self, api: &ApiService, tree: Digest, team: Option<&TeamName>) -> bool {
+        let entry = (tree, team.cloned());
         let now = api.farm.clock().monotonic();
         {
             let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -82,14 +85,15 @@ impl RecentTrees {
                 known.trees.clear();
                 known.since = now;
             }
-            if known.trees.contains(&tree) {
+            if known.trees.contains(&entry) {
                 return true;
             }
         }
-        let has = api.artifacts.has(tree);
+        let has = api.artifacts.has(tree)
+            && team.is_none_or(|team| api.artifacts.is_uploaded_for(tree, team));
         if has {
             let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            known.trees.insert(tree);
+            known.trees.insert(entry);
         }
         has
     }
@@ -348,7 +352,10 @@ impl ApiService {
             }
             (tree, _) => {
                 let tree: Digest = parse("tree", tree)?;
-                if !self.trees.has(self, tree) {
+                // Members below cluster version 3 do not record the team of an upload.
+                let is_limited = view.has_version(3)
+                    && !caller.principal.grants().any(|(_, team)| team.is_none());
+                if !self.trees.has(self, tree, is_limited.then_some(&team)) {
                     return Err(status::not_found("uploaded tree", tree));
                 }
                 RunOrigin::Upload {

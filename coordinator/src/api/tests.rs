@@ -108,6 +108,7 @@ pub(crate) struct Member {
     pub(crate) folder: tempfile::TempDir,
     archive: HistoryArchive,
     signer: ProvenanceSigner,
+    notes: AuditQueue,
     channel: Channel,
     handle: ReplicaHandle<LedgerMachine>,
     running: Option<RunningMember>,
@@ -239,7 +240,7 @@ impl Member {
             folder: folder.path().join("git"),
             tasks: tasks.clone(),
             address: format!("http://{address}"),
-            notes,
+            notes: notes.clone(),
         }));
         let peer = tonic::service::Routes::new(PeerServer::service(handle.clone()));
         let router = router.merge(peer.into_axum_router().reset_fallback());
@@ -260,6 +261,7 @@ impl Member {
             eye,
             archive,
             signer: provenance_signer,
+            notes,
             channel: channel.connect_lazy(),
             folder,
             handle,
@@ -415,11 +417,9 @@ impl Member {
                 executable: false,
             },
         };
-        self.artifacts
-            .put_files(vec![file])
-            .unwrap()
-            .blob
-            .to_string()
+        let tree = self.artifacts.put_files(vec![file]).unwrap().blob;
+        self.artifacts.record_upload(tree, None).unwrap();
+        tree.to_string()
     }
 
     /// Stops at once, as a process that is killed.

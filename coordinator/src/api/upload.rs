@@ -9,11 +9,15 @@ use std::path::PathBuf;
 use camino::Utf8PathBuf;
 use oast_artifacts::{FileSource, InvalidPath, SourceFile, TreeError, normal_path};
 use oast_daemon::random;
+use oast_model::names::TeamName;
+use oast_model::principal::{AccessVerb, authorize};
 use oast_proto::v1;
 use oast_proto::v1::upload_tree_request::Message;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status, Streaming};
 
+use super::auth::ApiCaller;
+use super::runs::optional_name;
 use super::{ApiService, status};
 
 /// Maximum files per tree.
@@ -53,6 +57,7 @@ enum UploadLocation {
 impl ApiService {
     pub(super) async fn store_upload(
         &self,
+        caller: &ApiCaller,
         mut messages: Streaming<v1::UploadTreeRequest>,
     ) -> Result<v1::UploadTreeResponse, Status> {
         let place = self.artifacts.root().join("tmp");
@@ -61,7 +66,12 @@ impl ApiService {
         let mut files = Vec::new();
         let mut open: Option<OpenFile> = None;
         let (mut total, mut memory) = (0_u64, 0_u64);
+        let mut team = None;
         while let Some(message) = messages.message().await? {
+            if team.is_none() && !message.team.is_empty() {
+                team = optional_name::<TeamName>("team", &message.team)?;
+                caller.may(AccessVerb::Run, team.as_ref())?;
+            }
             match message.message {
                 Some(Message::File(file)) => {
                     finish(open.take(), &mut files).await?;
@@ -111,12 +121,16 @@ impl ApiService {
         }
         finish(open, &mut files).await?;
         let count = files.len();
-        let store = self.artifacts.clone();
+        let (store, teams) = (self.artifacts.clone(), teams_of_upload(caller, team));
         let stored = self
             .blocking("store-upload", move || {
                 let stored = store.put_files(files);
                 drop(folder);
-                stored
+                let stored = stored?;
+                for team in teams {
+                    store.record_upload(stored.blob, team.as_ref())?;
+                }
+                Ok(stored)
             })
             .await?
             .map_err(tree_error_status)?;
@@ -126,6 +140,16 @@ impl ApiService {
             bytes: total,
         })
     }
+}
+
+/// The teams that may run an uploaded tree; None stands for all.
+fn teams_of_upload(caller: &ApiCaller, named: Option<TeamName>) -> Vec<Option<TeamName>> {
+    if named.is_some() {
+        return vec![named];
+    }
+    let teams = caller.principal.grants().map(|(_, team)| team);
+    let teams = teams.filter(|team| authorize(&caller.principal, AccessVerb::Run, *team).is_ok());
+    teams.map(|team| team.cloned()).collect()
 }
 
 impl OpenFile {

@@ -1,8 +1,9 @@
 //! Authorizes a certificate-authenticated worker's store access, based on its leases.
 
 use oast_daemon::tls::CertificateName;
-use oast_model::ids::TaskId;
-use oast_model::ledger::Ledger;
+use oast_model::artifact::ArtifactRef;
+use oast_model::ids::{RunId, TaskId};
+use oast_model::ledger::{Ledger, RunRecord};
 use oast_model::task::Task;
 use oast_model::time::Timestamp;
 use oast_proto::worker::v1::AppendLogRequest;
@@ -21,6 +22,39 @@ pub(super) fn may_read(view: &Ledger, worker: &CertificateName, now: Timestamp) 
     !view.has_version(3)
         || holds_lease(view, worker)
         || view.shells_of(worker.name(), now).next().is_some()
+}
+
+/// The artifacts of a worker's leases and debug shells.
+pub(super) fn readable(
+    view: &Ledger,
+    archive: &HistoryArchive,
+    worker: &CertificateName,
+    now: Timestamp,
+) -> Result<Vec<ArtifactRef>, ArchiveError> {
+    let leases = view.leases().iter();
+    let held = leases.filter(|(_, lease)| lease.worker.as_str() == worker.name());
+    let mut all: Vec<ArtifactRef> = held
+        .flat_map(|(token, _)| view.readable_artifacts(*token))
+        .collect();
+    for run in view.shells_of(worker.name(), now) {
+        if let Some(record) = find_run(view, archive, run)? {
+            let layers = record.tasks.iter().flat_map(Task::finished_layers);
+            all.extend(layers.map(|layer| ArtifactRef::Layer(layer.manifest)));
+            all.extend(record.run.tree.map(ArtifactRef::Tree));
+        }
+    }
+    Ok(all)
+}
+
+fn find_run(
+    view: &Ledger,
+    archive: &HistoryArchive,
+    id: RunId,
+) -> Result<Option<RunRecord>, ArchiveError> {
+    match view.run_record(id) {
+        None => archive.run(id),
+        open => Ok(open),
+    }
 }
 
 /// Whether a worker holds a lease of the team that owns a hosted repository.
@@ -61,11 +95,7 @@ pub(super) fn owns_log(
             .and_then(|id: TaskId| view.tasks().get(&id));
         return Ok(log.run.starts_with("repair-") && task.is_none_or(is_own));
     };
-    let record = match view.run_record(id) {
-        None => archive.run(id)?,
-        open => open,
-    };
-    let Some(record) = record else {
+    let Some(record) = find_run(view, archive, id)? else {
         return Ok(false);
     };
     if log.task == "shell" {

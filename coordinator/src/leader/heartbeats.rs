@@ -86,6 +86,7 @@ mod tests {
             member.farm.clone(),
             SecretStore::open(&secrets).unwrap(),
             ProvenanceSigner::open(None, &secrets, member.artifacts.clone()).unwrap(),
+            member.artifacts.clone(),
             TaskRegistry::new(SystemClock::shared(), CancellationToken::new()),
             LeaderOptions::default(),
             &MetricsRegistry::new(),

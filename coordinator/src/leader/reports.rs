@@ -10,6 +10,7 @@
 //! ([`Replica::propose`](oast_replication::consensus::replica::RaftReplica::propose)) and ends the
 //! session before the next group is sent.
 
+use oast_model::artifact::ArtifactRef;
 use oast_model::bake::BakedImage;
 use oast_model::codec::Packed as _;
 use oast_model::ids::{LeaseToken, Seq};
@@ -68,6 +69,11 @@ impl DecodedReport {
         {
             layer.worker = worker.clone();
         }
+    }
+
+    /// The artifacts that the report names.
+    pub(super) fn artifacts(&self) -> Vec<ArtifactRef> {
+        self.body.artifacts()
     }
 
     /// The baked image in the report, if any.

@@ -14,8 +14,8 @@ use oast_model::budget::{CallerRank, LimitFeedback, PermitDecision, RateLimit};
 use oast_model::codec::Packed as _;
 use oast_model::fleet::ObservedFleet;
 use oast_model::ids::{LeaseToken, Seq};
-use oast_model::ledger::{Command, Ledger};
-use oast_model::names::{FleetName, TeamName, WorkerName};
+use oast_model::ledger::{CacheView, Command, Lease, Ledger};
+use oast_model::names::{FleetName, WorkerName};
 use oast_model::schedule::SchedulableWorker;
 use oast_model::task::{AttemptOutcome, WorkOutput};
 use oast_proto::worker::v1 as wire;
@@ -88,7 +88,11 @@ impl Workers for WorkerService {
         request: tonic::Request<wire::FindLayersRequest>,
     ) -> Result<Response<wire::FindLayersResponse>, Status> {
         let shown = peer_auth::worker(&self.leader.farm, &request)?;
-        let wire::FindLayersRequest { keys, token } = request.into_inner();
+        let wire::FindLayersRequest {
+            keys,
+            token,
+            first_step,
+        } = request.into_inner();
         if keys.len() > KEYS_MAX {
             return Err(Status::invalid_argument(format!(
                 "at most {KEYS_MAX} keys at once"
@@ -100,10 +104,10 @@ impl Workers for WorkerService {
             .read()
             .await
             .map_err(|e| Status::unavailable(e.to_string()))?;
-        let team = team_of(&view, Seq::from_u64(token), shown.as_ref());
-        let layers = keys
-            .iter()
-            .filter_map(|key| view.layer_for(&key.parse().ok()?, team))
+        let cache = cache_of(&view, Seq::from_u64(token), shown.as_ref());
+        let layers = (first_step as usize..)
+            .zip(&keys)
+            .filter_map(|(step, key)| cache.get(step, &key.parse().ok()?))
             .map(|layer| layer.pack().into())
             .collect();
         Ok(Response::new(wire::FindLayersResponse { layers }))
@@ -172,14 +176,16 @@ impl Workers for WorkerService {
         let view = self.leader.farm.read().await;
         let view = view.map_err(|err| Status::unavailable(err.to_string()))?;
         let token = Seq::from_u64(asked.token);
-        let team = team_of(&view, token, shown.as_ref());
-        if let Some(layer) = view.layer_for(&key, team) {
+        let cache = cache_of(&view, token, shown.as_ref());
+        if let Some(layer) = cache.get(usize::from(step), &key) {
             return Ok(Response::new(wire::ClaimLayerResponse {
                 layer: layer.pack().into(),
                 maker: String::new(),
             }));
         }
-        let maker = self.leader.claims().claim(&view, key, token, step);
+        // Bakes that cannot reuse each other's layer do not wait for each other.
+        let index = cache.index(usize::from(step), &key);
+        let maker = self.leader.claims().claim(&view, index, token, step);
         Ok(Response::new(wire::ClaimLayerResponse {
             layer: Vec::new().into(),
             maker: maker.map(|worker| worker.to_string()).unwrap_or_default(),
@@ -187,16 +193,14 @@ impl Workers for WorkerService {
     }
 }
 
-/// The team of a lease that this worker holds.
-fn team_of<'v>(
+/// The layers that a lease may reuse, if this worker holds it.
+fn cache_of<'v>(
     view: &'v Ledger,
     token: LeaseToken,
     shown: Option<&CertificateName>,
-) -> Option<&'v TeamName> {
-    let lease = view.leases().get(&token)?;
-    let is_own = shown.is_none_or(|shown| shown.name() == lease.worker.as_str());
-    let task = view.tasks().get(&lease.task).filter(|_| is_own)?;
-    Some(&task.team)
+) -> CacheView<'v> {
+    let is_own = |lease: &&Lease| shown.is_none_or(|shown| shown.name() == lease.worker.as_str());
+    view.cache_view(view.leases().get(&token).filter(is_own))
 }
 
 impl LeaderService {
@@ -366,6 +370,8 @@ impl LeaderService {
                 From::Report(report) => {
                     let mut said = DecodedReport::read(&report)?;
                     said.set_builder(worker);
+                    self.check_possession(worker, &mut said, &report.proof)
+                        .await;
                     if let Err(TooNew { needed, present }) =
                         self.farm.check_cluster_version(said.since())
                     {

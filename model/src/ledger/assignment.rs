@@ -1,6 +1,7 @@
 //! Builds the assignment sent with a lease: the task and all its inputs.
 
 use super::{Ledger, Run};
+use crate::artifact::ArtifactRef;
 use crate::bake::TrustScope;
 use crate::fleet::{DeployImage, VersionRef};
 use crate::ids::LeaseToken;
@@ -30,7 +31,32 @@ impl Ledger {
             team: task.team.clone(),
             work,
             secrets: std::collections::BTreeMap::new(),
+            needs_proof: self.reservation(lease.worker.as_str()).is_some(),
         })
+    }
+
+    /// The artifacts that the holder of a lease may read, the most likely ones first.
+    pub fn readable_artifacts(&self, token: LeaseToken) -> Vec<ArtifactRef> {
+        let Some(TaskAssignment { work, team, .. }) = self.assignment(token) else {
+            return Vec::new();
+        };
+        let mut all = work.artifacts();
+        if matches!(work, WorkOrder::Bake { .. }) {
+            let cache = self.cache_view(self.leases.get(&token));
+            all.extend(
+                cache
+                    .layers()
+                    .map(|layer| ArtifactRef::Layer(layer.manifest)),
+            );
+        }
+        // The channel may have moved since the worker received the assignment.
+        for named in work.named_images() {
+            let versions = self.versions.iter().rev().map(|(_, version)| version);
+            let versions = versions
+                .filter(|other| other.version.image == named.version.image && other.team == team);
+            all.extend(versions.flat_map(|version| version.image.artifacts()));
+        }
+        all
     }
 
     fn work_of_run(&self, run: &Run, task: &Task) -> Option<WorkOrder> {
@@ -146,7 +172,7 @@ fn azure_boot_tests(tests: &[TestSpec]) -> Vec<BootTest> {
 }
 
 /// Watched branches may share layers; an upload feeds only its own team.
-fn trust_of(run: &Run) -> TrustScope {
+pub(super) fn trust_of(run: &Run) -> TrustScope {
     match run.origin {
         RunOrigin::Git { .. } => TrustScope::Protected,
         RunOrigin::Upload { .. } => TrustScope::Upload(run.team.to_string()),

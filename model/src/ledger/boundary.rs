@@ -14,6 +14,15 @@ fn foreign_repository_error(url: &str) -> CommandRejection {
 }
 
 impl Ledger {
+    /// Names the owner of an object in a message for another team. Runs store such messages, so
+    /// members below cluster version 3 must keep the earlier text.
+    pub(super) fn other_team(&self, owner: &TeamName) -> String {
+        match self.has_version(3) {
+            true => "another team".to_owned(),
+            false => format!("team `{owner}`"),
+        }
+    }
+
     /// Explains why the principal may not apply this resource; None if allowed. Values that are
     /// already stored may stay.
     pub fn boundary_violation(

@@ -1,32 +1,110 @@
-//! The layer cache index: which layer a key resolves to, for which teams, and for how long.
+//! The layer cache index: which layer a key resolves to for a lease, and for how long.
 //!
-//! Layers from shared workers are available to all teams, because they were built on common
-//! infrastructure. A reserved worker is often a team's own machine, so its layers are available
-//! only to the team they were built for. So are layers that used a secret or a step cache, and
-//! those above them: a key can be computed from a pipeline, and the layer's address is all that a
-//! worker needs to read it.
+//! From cluster version 3, a layer is filed under the [section](super::cache_section) of the step
+//! that produced it. It is available to all teams unless it holds a team's data or a reserved worker
+//! had a part in it, because such a worker is often the team's own machine. Earlier layers are filed
+//! under their keys, and reserved workers cannot read them.
 
-use super::{CommandRejection, CommandReply, Ledger, Run, revoke};
+use std::collections::BTreeSet;
+
+use super::cache_section::{self, CacheSection, StepSections};
+use super::{CommandRejection, CommandReply, Lease, Ledger, Run};
 use crate::bake::CachedLayer;
 use crate::digest::Digest;
 use crate::ids::RunId;
-use crate::names::{TeamName, WorkerName};
-use crate::pipeline::StepAction;
-use crate::task::{StepPhase, StepRecord, Task};
+use crate::names::WorkerName;
+use crate::task::{StepPhase, StepRecord, TaskKind, TaskOwner};
 
 /// Maximum keys in one command.
 pub const FORGET_MAX: usize = 1024;
 
-/// The cache key of a team-private layer.
-fn team_key(key: Digest, team: &TeamName) -> Digest {
-    Digest::of(&[key.as_bytes().as_slice(), team.as_str().as_bytes()].concat())
+/// The part of the layer cache that one lease may reuse. Steps count from the base, which is 0.
+#[derive(Debug)]
+pub struct CacheView<'l> {
+    ledger: &'l Ledger,
+    /// Empty below cluster version 3.
+    steps: Vec<StepSections>,
+    /// Whether it includes the layers from before cluster version 3.
+    has_unsectioned: bool,
+    /// A reserved worker holds the lease or built one of the finished layers.
+    is_private: bool,
+}
+
+impl<'l> CacheView<'l> {
+    /// The layer that a step's key resolves to. A shared layer is preferred, so that all teams
+    /// converge on one.
+    pub fn get(&self, step: usize, key: &Digest) -> Option<&'l CachedLayer> {
+        let sections = self.steps.get(step).into_iter().flat_map(StepSections::all);
+        let indexes = sections.map(|section| section.index(key));
+        let indexes = indexes.chain(self.has_unsectioned.then_some(*key));
+        let mut found = indexes.filter_map(|index| self.ledger.layers.get(&index));
+        found.find(|layer| layer.key == *key)
+    }
+
+    /// Where the lease's layer for a step would be filed.
+    pub fn index(&self, step: usize, key: &Digest) -> Digest {
+        self.steps.get(step).map_or(*key, |sections| {
+            let shared = sections.shared.filter(|_| !self.is_private);
+            shared.unwrap_or(sections.private).index(key)
+        })
+    }
+
+    /// All of its layers.
+    pub(super) fn layers(&self) -> impl Iterator<Item = &'l CachedLayer> {
+        let sections: BTreeSet<_> = self.steps.iter().flat_map(StepSections::all).collect();
+        let all = self.ledger.layers.iter();
+        all.filter_map(move |(index, layer)| {
+            let is_included = match *index == layer.key {
+                true => self.has_unsectioned,
+                false => sections.contains(&CacheSection::of(index)),
+            };
+            is_included.then_some(layer)
+        })
+    }
+
+    /// Whether a step's layer was built on the cached layer of its parent key. If not, it stays
+    /// private to its run, because combining the two would give an image that was never built.
+    fn has_parent_of(&self, step: usize, layer: &CachedLayer) -> bool {
+        let parent = layer.parent;
+        let parent = parent.and_then(|parent| self.get(step.saturating_sub(1), &parent));
+        match (parent, layer.below) {
+            (Some(parent), Some(below)) => parent.manifest == below,
+            _ => true,
+        }
+    }
 }
 
 impl Ledger {
-    /// The layer that a key resolves to for a team, or the shared layer without a team.
-    pub fn layer_for(&self, key: &Digest, team: Option<&TeamName>) -> Option<&CachedLayer> {
-        let shared = self.layers.get(key);
-        shared.or_else(|| self.layers.get(&team_key(*key, team?)))
+    /// The layers that a lease may reuse. Without a lease, only those from before cluster version 3.
+    pub fn cache_view(&self, lease: Option<&Lease>) -> CacheView<'_> {
+        let task = lease.and_then(|lease| self.tasks.get(&lease.task));
+        let run = task.and_then(|task| match (&task.owner, &task.kind) {
+            (TaskOwner::Run(run), TaskKind::Bake) => self.runs.get(run),
+            _ => None,
+        });
+        let holder = lease.map(|lease| &lease.worker);
+        self.cache_view_of(run, holder, task.map_or(&[], |task| &task.steps))
+    }
+
+    fn cache_view_of(
+        &self,
+        run: Option<&Run>,
+        holder: Option<&WorkerName>,
+        steps: &[StepRecord],
+    ) -> CacheView<'_> {
+        let run = run.filter(|_| self.has_version(3));
+        let is_reserved = |worker: &WorkerName| self.reservation(worker.as_str()).is_some();
+        let has_reserved_holder = holder.is_some_and(is_reserved);
+        let has_reserved_builder = steps.iter().any(|step| match &step.phase {
+            StepPhase::Done { layer, .. } => is_reserved(&layer.worker),
+            _ => false,
+        });
+        CacheView {
+            ledger: self,
+            steps: run.map_or_else(Vec::new, |run| cache_section::of_steps(self, run)),
+            has_unsectioned: !has_reserved_holder,
+            is_private: has_reserved_holder || has_reserved_builder,
+        }
     }
 }
 
@@ -34,21 +112,26 @@ impl Ledger {
 /// recorded builder. Any other layer counts as built by the reporter, because the farm signs that.
 pub(super) fn verified(
     ledger: &Ledger,
-    task: &Task,
-    reporter: &WorkerName,
+    lease: &Lease,
+    step: usize,
     (layer, cached): (CachedLayer, bool),
 ) -> CachedLayer {
-    let shared = ledger.layers.get(&layer.key);
-    let own = ledger.layers.get(&team_key(layer.key, &task.team));
-    let recorded = [task.finished_layers().last(), shared, own];
-    let mut recorded = recorded.into_iter().flatten().filter(|_| cached);
-    match recorded.find(|known| known.key == layer.key && known.manifest == layer.manifest) {
+    let recorded = cached.then(|| {
+        let task = ledger.tasks.get(&lease.task);
+        let previous = task.and_then(|task| task.finished_layers().last());
+        let own = ledger.cache_view(Some(lease)).get(step, &layer.key);
+        // The top layer of a base image is in a section of that image's pipeline.
+        let all = ledger.layers.iter().map(|(_, known)| known);
+        let mut recorded = previous.into_iter().chain(own).chain(all);
+        recorded.find(|known| known.key == layer.key && known.manifest == layer.manifest)
+    });
+    match recorded.flatten() {
         Some(known) => CachedLayer {
             title: layer.title,
             ..known.clone()
         },
         None => CachedLayer {
-            worker: reporter.clone(),
+            worker: lease.worker.clone(),
             ..layer
         },
     }
@@ -68,68 +151,30 @@ fn continues(done: &[StepRecord], layer: &CachedLayer) -> bool {
     }
 }
 
-/// Whether only the run's team may reuse the layer of the step at `place`.
-fn is_private(ledger: &Ledger, run: &Run, place: usize, layer: &CachedLayer) -> bool {
-    let is_own = |key: Digest| {
-        !ledger.layers.contains(&key) && ledger.layers.contains(&team_key(key, &run.team))
-    };
-    let pipeline = run.pipeline.iter();
-    // The base is the bake's first step, but none of the pipeline's.
-    let mut steps = pipeline
-        .flat_map(|pipeline| &pipeline.bake.steps)
-        .take(place);
-    let used_team_data = steps.any(|step| {
-        !step.action.secrets().is_empty()
-            || matches!(&step.action, StepAction::Run(run) if !run.caches.is_empty())
-    });
-    used_team_data
-        || ledger.reservation(layer.worker.as_str()).is_some()
-        || is_own(layer.key)
-        || layer.parent.is_some_and(is_own)
-}
-
-/// Where a layer is cached.
-pub(super) enum CacheScope {
-    /// For all teams.
-    Shared,
-    /// For one team.
-    Team(TeamName),
-}
-
-/// Where the layer of the step after `done` is cached; None if it stays private to its run.
-pub(super) fn scope(
+/// The index under which the layer of the step after `done` enters the cache; None if it does not.
+/// The first layer of a key wins, unless its parent is no longer the cached one.
+pub(super) fn admit(
     ledger: &Ledger,
     run: RunId,
+    reporter: Option<&WorkerName>,
     done: &[StepRecord],
     layer: &CachedLayer,
-) -> Option<CacheScope> {
+) -> Option<Digest> {
     // A no-cache run builds on rebuilt parents, whose content may differ from the cached ones.
     let run = ledger.runs.get(&run).filter(|run| !run.no_cache)?;
-    if !ledger.has_version(3) {
-        return Some(CacheScope::Shared);
+    if ledger.has_version(3) && !continues(done, layer) {
+        return None;
     }
-    continues(done, layer).then(|| match is_private(ledger, run, done.len(), layer) {
-        true => CacheScope::Team(run.team.clone()),
-        false => CacheScope::Shared,
-    })
-}
-
-/// Adds a layer to the shared cache or to the team's own. The first layer of a key wins, unless its
-/// parent is no longer the cached one.
-pub(super) fn share(ledger: &mut Ledger, layer: &CachedLayer, scope: &CacheScope) {
-    let (key, team) = match scope {
-        CacheScope::Team(team) => (team_key(layer.key, team), Some(team)),
-        CacheScope::Shared => (layer.key, None),
-    };
-    let fits = |layer| revoke::is_on_cached_parent(ledger, layer, team);
-    let wanted = match ledger.layers.get(&key) {
+    let mut view = ledger.cache_view_of(Some(run), reporter, done);
+    view.is_private |= ledger.reservation(layer.worker.as_str()).is_some();
+    let step = done.len();
+    let fits = |layer| view.has_parent_of(step, layer);
+    let wanted = match view.get(step, &layer.key) {
         None if !ledger.has_version(2) => true,
         None => fits(layer),
         Some(known) => ledger.has_version(2) && !fits(known) && fits(layer),
     };
-    if wanted {
-        ledger.layers.insert(key, layer.clone());
-    }
+    wanted.then(|| view.index(step, &layer.key))
 }
 
 /// Removes layers from the cache. Images built from them stay, and later bakes rebuild them as

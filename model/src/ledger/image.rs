@@ -107,8 +107,9 @@ pub(super) fn publish(
     });
     if record.team != run.team {
         return Err(CommandRejection::Forbidden(format!(
-            "image `{}` belongs to team `{}`: publish under another name",
-            record.name, record.team
+            "image `{}` belongs to {}: publish under another name",
+            record.name,
+            ledger.other_team(&record.team)
         )));
     }
     if let Some(problem) = revoke::problem(ledger, &image) {

@@ -238,9 +238,7 @@ pub(super) fn report(
                 layer.below = None;
             }
             if ledger.has_version(3) {
-                let task = ledger.tasks.get(&lease.task);
-                let task = task.expect("a live lease has a task");
-                layer = cache::verified(ledger, task, &lease.worker, (layer, cached));
+                layer = cache::verified(ledger, &lease, usize::from(step), (layer, cached));
             }
             if let Some(refusal) = revoke::refusal(ledger, &layer) {
                 return Ok(reject_revoked_layer(ledger, cx, token, &lease, &refusal));
@@ -251,7 +249,7 @@ pub(super) fn report(
                 cached,
                 took_ms,
             };
-            step_finished(ledger, cx, lease.task, step, phase)
+            step_finished(ledger, cx, &lease, step, phase)
         }
         TaskReport::Finished(outcome) => {
             finished(ledger, cx, token, lease.task, outcome);
@@ -316,10 +314,11 @@ fn reject_revoked_layer(
 fn step_finished(
     ledger: &mut Ledger,
     cx: &ApplyContext,
-    id: TaskId,
+    lease: &Lease,
     step: u16,
     phase: StepPhase,
 ) -> Result<CommandReply, CommandRejection> {
+    let id = lease.task;
     let task = ledger.tasks.get(&id).expect("a live lease has a task");
     let next = task.finished_layers().count();
     if usize::from(step) != next || next >= task.steps.len() {
@@ -328,10 +327,11 @@ fn step_finished(
         )));
     }
     let owner = task.owner.clone();
+    let (reporter, done) = (Some(&lease.worker), &task.steps[..next]);
     if let (StepPhase::Done { layer, .. }, TaskOwner::Run(run)) = (&phase, &owner)
-        && let Some(scope) = cache::scope(ledger, *run, &task.steps[..next], layer)
+        && let Some(index) = cache::admit(ledger, *run, reporter, done, layer)
     {
-        cache::share(ledger, layer, &scope);
+        ledger.layers.insert(index, (**layer).clone());
     }
     // Running => Done
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");

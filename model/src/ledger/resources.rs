@@ -335,9 +335,13 @@ fn apply_fleet(
             && fleet.spec.provider == spec.provider
             && fleet.spec.listen == spec.listen
     });
-    if let Some((name, _)) = taken {
+    if let Some((name, fleet)) = taken {
+        let holder = match ledger.has_version(3) && fleet.spec.team != spec.team {
+            true => "a fleet of another team".to_owned(),
+            false => format!("fleet `{name}`"),
+        };
         return Err(CommandRejection::Forbidden(format!(
-            "fleet `{name}` listens on {} already: choose another address",
+            "{holder} listens on {} already: choose another address",
             spec.listen
         )));
     }

@@ -21,7 +21,6 @@ use crate::bake::{BakedImage, CachedLayer};
 use crate::digest::Digest;
 use crate::fleet::VersionRef;
 use crate::ids::{RunId, TaskId};
-use crate::names::TeamName;
 use crate::principal::{AccessVerb, Principal};
 use crate::task::{EndStatus, StepPhase, TaskKind, TaskOwner};
 use crate::time::Timestamp;
@@ -95,21 +94,6 @@ fn revocation_message(layer: Digest, revocation: &Revocation) -> String {
 pub(super) fn refusal(ledger: &Ledger, layer: &CachedLayer) -> Option<String> {
     let revocation = ledger.revoked.get(&layer.manifest)?;
     Some(revocation_message(layer.manifest, revocation))
-}
-
-/// Whether a layer was built on the cached layer of its parent key. If not, it stays private to its
-/// run, because combining the two would give an image that was never built.
-pub(super) fn is_on_cached_parent(
-    ledger: &Ledger,
-    layer: &CachedLayer,
-    team: Option<&TeamName>,
-) -> bool {
-    let below = layer.parent;
-    let below = below.and_then(|parent| ledger.layer_for(&parent, team));
-    match (below, layer.below) {
-        (Some(known), Some(below)) => known.manifest == below,
-        _ => true,
-    }
 }
 
 pub(super) fn revoke(

@@ -303,8 +303,8 @@ pub(super) fn begin_manual(
         })?;
     if known.team != fleet.spec.team {
         return Err(CommandRejection::Forbidden(format!(
-            "{version} belongs to team `{}`",
-            known.team
+            "{version} belongs to {}",
+            ledger.other_team(&known.team)
         )));
     }
     if fleet.active.is_some() {

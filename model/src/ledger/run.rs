@@ -286,8 +286,8 @@ pub(super) fn start_retry(
             if revoke::refusal(ledger, &layer).is_some() {
                 break;
             }
-            if let Some(scope) = cache::scope(ledger, id, &steps[..place], &layer) {
-                cache::share(ledger, &layer, &scope);
+            if let Some(index) = cache::admit(ledger, id, None, &steps[..place], &layer) {
+                ledger.layers.insert(index, (*layer).clone());
             }
             steps[place].phase = StepPhase::Done {
                 token,

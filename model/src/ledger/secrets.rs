@@ -1,6 +1,6 @@
 //! Secret metadata, and which tasks may receive each secret. The values are not in the ledger.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -179,9 +179,22 @@ impl Ledger {
         limited.collect()
     }
 
+    /// The secrets that an assignment names and may receive, each with the team whose value it is.
+    pub fn secrets_for(&self, assignment: &TaskAssignment) -> BTreeSet<(TeamName, SecretName)> {
+        let named = required_secrets(&assignment.work).into_iter();
+        let allowed = named.filter(|name| self.may_receive_secret(assignment, name));
+        allowed
+            .map(|name| (assignment.team.clone(), name))
+            .collect()
+    }
+
     /// Whether a bake's steps may receive a team secret. Repository secrets are withheld, because
     /// they allow signing webhooks or pushing. Uploads get no branch-restricted secrets.
-    pub fn may_receive_secret(&self, assignment: &TaskAssignment, secret: &SecretName) -> bool {
+    pub(super) fn may_receive_secret(
+        &self,
+        assignment: &TaskAssignment,
+        secret: &SecretName,
+    ) -> bool {
         if !matches!(assignment.work, WorkOrder::Bake { .. }) {
             return true;
         }
@@ -195,5 +208,27 @@ impl Ledger {
         };
         let run = assignment.run.and_then(|run| self.runs.get(&run));
         !record.is_limited() || run.is_some_and(|run| record.allows(run))
+    }
+}
+
+fn required_secrets(work: &WorkOrder) -> Vec<SecretName> {
+    match work {
+        WorkOrder::Source {
+            origin:
+                RunOrigin::Git {
+                    credentials: Some(SecretRef { secret }),
+                    ..
+                },
+            ..
+        } => {
+            vec![secret.clone()]
+        }
+        WorkOrder::Bake { bake, .. } => bake
+            .steps
+            .iter()
+            .flat_map(|step| step.action.secrets())
+            .map(|secret| secret.name.clone())
+            .collect(),
+        _ => Vec::new(),
     }
 }

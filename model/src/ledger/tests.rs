@@ -29,6 +29,8 @@ mod azure;
 mod back;
 mod based;
 mod boundary;
+mod cache;
+mod cleanup;
 mod lifecycle;
 mod ownership;
 mod pool;

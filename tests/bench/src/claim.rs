@@ -162,6 +162,7 @@ pub async fn worker(address: &str) -> Result<()> {
                         number: numbers,
                         token: begin.token,
                         body: codec::encode(&TaskReport::Finished(outcome)).into(),
+                        ..wire::Report::default()
                     };
                     session.say(Up::Report(report)).await?;
                 }

@@ -55,10 +55,12 @@ pub enum Bug {
     CalendarOutlivesFile,
     /// Layer keys omit the team whose secret was used.
     TeamlessLayers,
+    /// Secret values are looked up by name alone.
+    TeamlessSecrets,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 21] = [
+pub const ALL: [Bug; 22] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -80,6 +82,7 @@ pub const ALL: [Bug; 21] = [
     Bug::LateWebhook,
     Bug::CalendarOutlivesFile,
     Bug::TeamlessLayers,
+    Bug::TeamlessSecrets,
 ];
 
 impl Bug {
@@ -107,6 +110,7 @@ impl Bug {
             Bug::LateWebhook => "late-webhook",
             Bug::CalendarOutlivesFile => "calendar-outlives-file",
             Bug::TeamlessLayers => "teamless-layers",
+            Bug::TeamlessSecrets => "teamless-secrets",
         }
     }
 

@@ -153,6 +153,12 @@ fn setup() -> Vec<Command> {
         }));
         commands.push(apply(fleet(number, 2 + number as u32, 1_000)));
         commands.push(apply(repository(number, "main")));
+        commands.push(Command::SetSecret {
+            team: name(&format!("team-{number}")),
+            name: name("key"),
+            branches: None,
+            pipelines: None,
+        });
     }
     commands.reverse();
     commands

@@ -33,6 +33,7 @@ use crate::member::{Background, CLUSTER, Input, Node, Waiter};
 use crate::network::{Fate, Place};
 use crate::queue::{MS, Micros};
 use crate::stream::Down;
+use crate::worker::work;
 use crate::world::{World, chain};
 
 /// Capacity of a member's input queue; excess inputs are lost.
@@ -701,7 +702,10 @@ impl World {
                         } => Down::Assignments {
                             term,
                             applied,
-                            begin,
+                            begin: begin
+                                .into_iter()
+                                .map(|one| work::with_secrets(self.oracle.ledger(), one))
+                                .collect(),
                             ended,
                         },
                         WorkerMessage::Observe(watches) => Down::Observe(watches),

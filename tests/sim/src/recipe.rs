@@ -8,7 +8,7 @@ use oast_model::pipeline::{
     ApiVersion, ApprovalGate, Arch, BakeEngine, BakeSpec, BakeStep, BaseDistribution, BaseImage,
     BootIn, BootTest, CanaryStep, ConcurrencySpec, CronTrigger, DiskSpec, HttpCheck, OnFailure,
     Pipeline, PipelineTrigger, PublishSpec, RolloutGate, RolloutSpec, RolloutStrategy, RolloutWave,
-    TestSpec,
+    RunStep, SecretDelivery, SecretUse, StepAction, TestSpec,
 };
 use oast_model::task::RunOrigin;
 use oast_model::units::{CountOrPercent, TimeSpan};
@@ -82,6 +82,18 @@ impl Way {
 /// If the name is invalid.
 pub fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().expect("a good name")
+}
+
+/// A step that all teams have, each with its own secret of the same name.
+pub fn fetch_step() -> RunStep {
+    let secret = SecretUse {
+        name: name("key"),
+        delivery: SecretDelivery::Env("KEY".to_owned()),
+    };
+    RunStep {
+        secrets: vec![secret],
+        ..RunStep::new("fetch --with $KEY")
+    }
 }
 
 impl Recipe {
@@ -243,9 +255,10 @@ impl Recipe {
         };
         let step = |place: usize| BakeStep {
             name: Some(format!("step {place}")),
-            ..BakeStep::new(oast_model::pipeline::StepAction::Workdir(format!(
-                "/srv/{place}"
-            )))
+            ..BakeStep::new(match place {
+                0 => StepAction::Run(fetch_step()),
+                _ => StepAction::Workdir(format!("/srv/{place}")),
+            })
         };
         let gate = HttpCheck {
             port: None,

@@ -7,7 +7,7 @@
 
 pub mod batch;
 pub mod session;
-mod work;
+pub mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

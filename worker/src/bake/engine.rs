@@ -313,7 +313,7 @@ impl ActiveBake<'_> {
             self.known = self
                 .engine
                 .finder
-                .find(&wanted, self.attempt.lease.token)
+                .find(self.finished.len(), &wanted, self.attempt.lease.token)
                 .await;
         }
         if self.finished.is_empty() {

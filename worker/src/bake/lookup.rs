@@ -46,8 +46,13 @@ pub enum LayerClaim {
 /// Looks up known layers.
 #[tonic::async_trait]
 pub trait LayerLookup: std::fmt::Debug + Send + Sync + 'static {
-    /// The known layers among `keys`, by key, for the work under a lease.
-    async fn find(&self, keys: &[Digest], token: LeaseToken) -> BTreeMap<Digest, CachedLayer>;
+    /// The known layers, by key, for consecutive steps of the work under a lease.
+    async fn find(
+        &self,
+        first_step: usize,
+        keys: &[Digest],
+        token: LeaseToken,
+    ) -> BTreeMap<Digest, CachedLayer>;
 
     /// Claims the right to build a key's layer, as a step of the work under a lease.
     async fn claim(&self, key: Digest, token: LeaseToken, step: u16) -> LayerClaim;
@@ -66,11 +71,17 @@ pub struct RemoteLayerLookup {
 
 #[tonic::async_trait]
 impl LayerLookup for RemoteLayerLookup {
-    async fn find(&self, keys: &[Digest], token: LeaseToken) -> BTreeMap<Digest, CachedLayer> {
+    async fn find(
+        &self,
+        first_step: usize,
+        keys: &[Digest],
+        token: LeaseToken,
+    ) -> BTreeMap<Digest, CachedLayer> {
         if keys.is_empty() {
             return BTreeMap::new();
         }
-        match timeout(&*self.clock, PATIENCE, self.find_with_retries(keys, token)).await {
+        let finding = self.find_with_retries(first_step, keys, token);
+        match timeout(&*self.clock, PATIENCE, finding).await {
             Ok(found) => found,
             Err(late) => {
                 warn!(error = %chain(&late), "Layer lookup failed; cached steps may run again.");
@@ -114,11 +125,13 @@ impl LayerLookup for RemoteLayerLookup {
 impl RemoteLayerLookup {
     async fn find_with_retries(
         &self,
+        first_step: usize,
         keys: &[Digest],
         token: LeaseToken,
     ) -> BTreeMap<Digest, CachedLayer> {
         let asked = wire::FindLayersRequest {
             keys: keys.iter().map(ToString::to_string).collect(),
+            first_step: u32::try_from(first_step).unwrap_or(u32::MAX),
             token: token.as_u64(),
         };
         let mut channel = self.channel.clone();

@@ -134,6 +134,7 @@ impl Farm {
             work,
             secrets: BTreeMap::new(),
             trace: None,
+            needs_proof: false,
         }
     }
 

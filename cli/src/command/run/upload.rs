@@ -8,6 +8,7 @@ use oast_proto::v1::upload_tree_request::Message;
 use tokio::fs;
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::tree::{WorkingFile, WorkingTree};
@@ -25,6 +26,7 @@ const TRIES: usize = 5;
 pub async fn upload(
     client: &FarmClient,
     tree: &WorkingTree,
+    team: &str,
 ) -> anyhow::Result<v1::UploadTreeResponse> {
     let size = tree.files.iter().map(|file| file.size).sum();
     note(format!(
@@ -36,10 +38,12 @@ pub async fn upload(
     loop {
         let (sender, messages) = mpsc::channel(QUEUE);
         let mut runs = client.member().runs();
-        let (sent, answer) = tokio::join!(
-            send(tree, sender),
-            runs.upload_tree(ReceiverStream::new(messages))
-        );
+        let mut team = team.to_owned();
+        let messages = ReceiverStream::new(messages).map(move |message| v1::UploadTreeRequest {
+            message: Some(message),
+            team: std::mem::take(&mut team),
+        });
+        let (sent, answer) = tokio::join!(send(tree, sender), runs.upload_tree(messages));
         // A local read error is the real cause if the farm reports a truncated upload.
         sent?;
         tries += 1;
@@ -51,10 +55,7 @@ pub async fn upload(
     }
 }
 
-async fn send(
-    tree: &WorkingTree,
-    sender: mpsc::Sender<v1::UploadTreeRequest>,
-) -> anyhow::Result<()> {
+async fn send(tree: &WorkingTree, sender: mpsc::Sender<Message>) -> anyhow::Result<()> {
     for file in &tree.files {
         let header = v1::UploadFile {
             path: file.path.clone(),
@@ -73,10 +74,7 @@ async fn send(
 }
 
 /// False if the member closed the stream; its response gives the reason.
-async fn send_bytes(
-    file: &WorkingFile,
-    sender: &mpsc::Sender<v1::UploadTreeRequest>,
-) -> anyhow::Result<bool> {
+async fn send_bytes(file: &WorkingFile, sender: &mpsc::Sender<Message>) -> anyhow::Result<bool> {
     let mut left = file.size;
     if left == 0 {
         return Ok(true);
@@ -105,11 +103,6 @@ async fn send_bytes(
     Ok(true)
 }
 
-async fn send_message(sender: &mpsc::Sender<v1::UploadTreeRequest>, message: Message) -> bool {
-    sender
-        .send(v1::UploadTreeRequest {
-            message: Some(message),
-        })
-        .await
-        .is_ok()
+async fn send_message(sender: &mpsc::Sender<Message>, message: Message) -> bool {
+    sender.send(message).await.is_ok()
 }

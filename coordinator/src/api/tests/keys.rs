@@ -12,7 +12,11 @@ use tonic::Code;
 use super::group::PIPELINE;
 use super::{ADMIN, FLEET, Member, refusal};
 
-async fn report(member: &Member, token: oast_model::ids::LeaseToken, report: TaskReport) {
+pub(super) async fn report(
+    member: &Member,
+    token: oast_model::ids::LeaseToken,
+    report: TaskReport,
+) {
     let request = CommandRequest {
         principal: Principal::worker("w1"),
         request_id: None,

@@ -120,12 +120,14 @@ fn file(path: &str, mode: u32, size: u64) -> v1::UploadTreeRequest {
     };
     v1::UploadTreeRequest {
         message: Some(v1::upload_tree_request::Message::File(file)),
+        team: String::new(),
     }
 }
 
 fn chunk(bytes: Vec<u8>) -> v1::UploadTreeRequest {
     v1::UploadTreeRequest {
         message: Some(v1::upload_tree_request::Message::Chunk(bytes.into())),
+        team: String::new(),
     }
 }
 

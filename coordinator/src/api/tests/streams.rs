@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use oast_daemon::clock::{SystemClock, timeout};
+use oast_daemon::clock::{Clock as _, SystemClock, timeout};
 use oast_proto::v1;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Streaming};
 
 use super::group::publish;
+use super::hosted::repository;
 use super::{ADMIN, FLEET, Member, PATIENCE};
 use crate::web::tests::sign_in;
 
@@ -105,7 +106,59 @@ async fn a_revoked_token_ends_live_pages_and_stalled_exports() {
     let closed = timeout(&SystemClock, CUTOFF, page.read_to_end(&mut rest)).await;
     closed.expect("the page ends in time").unwrap();
     // The export is read only after its cutoff, so it cannot have finished before.
-    oast_daemon::clock::Clock::sleep(&SystemClock, CUTOFF).await;
+    SystemClock.sleep(CUTOFF).await;
     let ended = ending(export.into_inner(), PATIENCE).await;
     assert_eq!(ended, Code::Unauthenticated);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_token_ends_stalled_uploads_and_pushes() {
+    let member = Member::with_two_teams().await;
+    let site = repository("site", "payments", "site");
+    member.apply(&site).await.unwrap();
+    let token = member.token("bo", "operator", "payments").await;
+    let mut transfers = Vec::new();
+    let object = format!("PUT /git/site.git/info/lfs/objects/{}", "0".repeat(64));
+    for target in ["POST /git/site.git/git-receive-pack", &object] {
+        let mut connection = tokio::net::TcpStream::connect(member.address)
+            .await
+            .unwrap();
+        let head = format!(
+            "{target} HTTP/1.1\r\nhost: farm\r\nauthorization: Bearer {token}\r\n\
+             connection: close\r\nexpect: 100-continue\r\ncontent-length: 1000\r\n\r\n"
+        );
+        connection.write_all(head.as_bytes()).await.unwrap();
+        // The member asks for the body only after it has admitted the request.
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 100");
+        transfers.push(connection);
+    }
+    // The member creates a directory for an upload's first large file.
+    let file = v1::UploadFile {
+        path: "large".into(),
+        size: 1 << 20,
+        ..v1::UploadFile::default()
+    };
+    let first = v1::UploadTreeRequest {
+        message: Some(v1::upload_tree_request::Message::File(file)),
+        team: String::new(),
+    };
+    let mut runs = member.runs(&token);
+    let upload = runs.upload_tree(tokio_stream::once(first).chain(tokio_stream::pending()));
+    let revoking = async {
+        let uploads = member.artifacts.root().join("tmp");
+        while uploads.read_dir().unwrap().next().is_none() {
+            SystemClock.sleep(Duration::from_millis(10)).await;
+        }
+        revoke(&member, "bo").await;
+        for mut connection in transfers {
+            let mut rest = Vec::new();
+            let closed = timeout(&SystemClock, CUTOFF, connection.read_to_end(&mut rest));
+            closed.await.expect("the transfer ends in time").unwrap();
+        }
+    };
+    let both = async { tokio::join!(upload, revoking).0 };
+    let ended = timeout(&SystemClock, PATIENCE, both).await;
+    assert_eq!(ended.unwrap().unwrap_err().code(), Code::Unauthenticated);
 }

@@ -31,8 +31,9 @@ pub(in crate::ledger) fn source_problems(
                 wanted.fleet
             )),
             Some(fleet) if fleet.spec.team != *team => problems.push(format!(
-                "fleet `{}` belongs to team `{}`",
-                wanted.fleet, fleet.spec.team
+                "fleet `{}` belongs to {}",
+                wanted.fleet,
+                ledger.other_team(&fleet.spec.team)
             )),
             Some(_) => {}
         }

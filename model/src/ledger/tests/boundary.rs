@@ -518,33 +518,6 @@ fn a_reserved_worker_gets_and_takes_nothing_of_other_teams() {
     assert!(world.work());
 }
 
-/// It is often the team's own machine, which could say anything of a layer.
-#[test]
-fn what_a_reserved_worker_makes_is_taken_by_its_team_alone() {
-    let mut world = two_teams();
-    let reserve = Command::ReserveWorker {
-        worker: name("w1"),
-        teams: [name("payments")].into(),
-    };
-    let done = world.ask(admin(TeamRole::Admin, None), None, reserve);
-    assert_eq!(done, Ok(CommandReply::Done));
-    let mut base = layer("base", None, "1");
-    base.worker = name("somebody-else");
-    let plain = STEPS.replace(
-        "    - run: first\n    - run: second\n",
-        "    - env: { A: b }\n",
-    );
-    world.publish(&plain, &[&base], &[&base]);
-    let taken = |team: Option<&str>| {
-        let team = team.map(name);
-        let found = world.ledger.layer_for(&base.key, team.as_ref());
-        found.map(|layer| layer.manifest)
-    };
-    assert_eq!(taken(Some("payments")), Some(base.manifest));
-    assert_eq!(taken(Some("ads")), None);
-    assert_eq!(taken(None), None);
-}
-
 #[test]
 fn a_secret_limited_to_pipelines_reaches_no_other_pipeline_and_no_upload() {
     let own = text_pipeline(STEPS).name.to_string();
@@ -597,4 +570,12 @@ fn a_team_cannot_be_deleted_while_a_worker_is_reserved_for_it() {
     assert!(error.to_string().contains("reserve w1"), "{error}");
     ask(reserve("payments")).expect("reassigned");
     ask(delete()).expect("deleted");
+}
+
+#[test]
+fn a_pipeline_that_names_another_teams_fleet_does_not_learn_the_team() {
+    let world = two_teams();
+    let text = STEPS.replace("payments", "ads") + "rollout:\n  - fleet: web-prod\n";
+    let problems = run::source_problems(&world.ledger, &name("ads"), &text_pipeline(&text));
+    assert_eq!(problems, ["fleet `web-prod` belongs to another team"]);
 }

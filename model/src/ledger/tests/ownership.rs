@@ -1,4 +1,4 @@
-//! Names, worker identities and layers stay with their owner.
+//! Names and worker identities stay with their owner.
 
 use super::boundary::{apply, forbids, of, repository, two_teams};
 use super::revoked::{STEPS, admin, layer};
@@ -21,7 +21,7 @@ fn release(kind: RetainedKind, name: &str) -> Command {
     Command::ReleaseName { kind, name }
 }
 
-fn reserve(world: &mut World, worker: &str, team: &str) {
+pub(super) fn reserve(world: &mut World, worker: &str, team: &str) {
     let (worker, teams) = (name(worker), [name(team)].into());
     as_farm_admin(world, Command::ReserveWorker { worker, teams }).expect("reserved");
 }
@@ -138,83 +138,6 @@ fn the_reservation_of_a_worker_fleet_covers_every_machine_of_it() {
     assert!(forbids(&world.ask(Principal::farm(), None, grant)));
     assert!(world.ledger.works_for("build--a-0", &name("ads")));
     assert!(world.ledger.works_for("builder", &name("payments")));
-}
-
-fn report_cached(world: &mut World, worker: &str, layer: CachedLayer) -> CachedLayer {
-    let (run, token) = world.bake(STEPS);
-    // `bake` leases to w1.
-    let lease = world.ledger.leases.get_mut(&token).expect("live");
-    lease.worker = name(worker);
-    let report = Box::new(TaskReport::StepFinished {
-        step: 0,
-        layer,
-        cached: true,
-        took_ms: 0,
-    });
-    let command = Command::Report { token, report };
-    let answer = world.ask(Principal::worker(worker), None, command);
-    answer.expect("a live lease");
-    let record = world.ledger.run_record(run).expect("open");
-    let bake = record.tasks.last().expect("the bake");
-    bake.finished_layers().next().expect("the base").clone()
-}
-
-#[test]
-fn a_worker_cannot_choose_the_builder_of_a_layer_by_calling_it_cached() {
-    let mut world = two_teams();
-    let base = layer("base", None, "1");
-    world.publish(STEPS, &[&base], &[&base]);
-    let claimed = |layer| CachedLayer {
-        worker: name("trusted"),
-        ..layer
-    };
-    let reused = report_cached(&mut world, "w2", claimed(base.clone()));
-    assert_eq!(reused, base, "the recorded builder");
-    let forged = report_cached(&mut world, "w3", claimed(layer("base", None, "2")));
-    assert_eq!(forged.worker.as_str(), "w3");
-    let kept = world.ledger.layer_for(&base.key, None);
-    assert_eq!(kept, Some(&base), "the key keeps its layer");
-}
-
-#[test]
-fn a_layer_that_does_not_continue_its_bake_stays_out_of_the_cache() {
-    let mut world = two_teams();
-    let base = layer("base", None, "1");
-    let first = layer("first", Some(&base), "1");
-    let planted = layer("planted", Some(&layer("elsewhere", None, "1")), "1");
-    world.publish(STEPS, &[&base], &[&base, &first, &planted]);
-    let team = name("payments");
-    let is_cached = |layer: &CachedLayer| world.ledger.layer_for(&layer.key, Some(&team)).is_some();
-    assert_eq!(
-        [&base, &first, &planted].map(is_cached),
-        [true, true, false]
-    );
-}
-
-#[test]
-fn another_team_cannot_look_up_a_layer_that_used_a_secret_or_a_step_cache() {
-    for private in [
-        "first\n      secrets: [ { name: npm, env: TOKEN } ]",
-        "{ command: first, caches: [/root/.cache] }",
-    ] {
-        let mut world = two_teams();
-        let base = layer("base", None, "1");
-        let first = layer("first", Some(&base), "1");
-        let second = layer("second", Some(&first), "1");
-        let layers = [&base, &first, &second];
-        let text = STEPS.replace("run: first", &format!("run: {private}"));
-        world.publish(&text, &layers, &layers);
-        // An image on that one reports its top layer as the base.
-        let third = layer("third", Some(&second), "1");
-        world.publish(STEPS, &[&second, &third], &[&second, &third]);
-        let found = |team: &str| {
-            let team = name(team);
-            let find = |layer: &CachedLayer| world.ledger.layer_for(&layer.key, Some(&team));
-            [&base, &first, &second, &third].map(|layer| find(layer).is_some())
-        };
-        assert_eq!(found("payments"), [true; 4], "{private}");
-        assert_eq!(found("ads"), [true, false, false, false], "{private}");
-    }
 }
 
 #[test]

@@ -92,6 +92,11 @@ impl World {
     /// A run whose pipeline was read, and the lease of its bake.
     pub(super) fn bake(&mut self, text: &str) -> (RunId, LeaseToken) {
         let run = self.submit();
+        (run, self.read_pipeline(run, text))
+    }
+
+    /// Ends a run's source task and leases its bake.
+    pub(super) fn read_pipeline(&mut self, run: RunId, text: &str) -> LeaseToken {
         let token = self.lease(run);
         let source = SourceOutput {
             tree: Digest::of(b"tree"),
@@ -102,7 +107,7 @@ impl World {
             ineffective: Vec::new(),
         };
         self.end_task(token, WorkOutput::Source(Box::new(source)));
-        (run, self.lease(run))
+        self.lease(run)
     }
 
     fn step(&mut self, token: LeaseToken, step: u16, layer: &CachedLayer) -> CommandReply {
@@ -115,7 +120,7 @@ impl World {
         self.worker(token, done).expect("a live lease")
     }
 
-    fn steps(&mut self, token: LeaseToken, layers: &[&CachedLayer]) {
+    pub(super) fn steps(&mut self, token: LeaseToken, layers: &[&CachedLayer]) {
         for (step, layer) in (0..).zip(layers) {
             assert_eq!(self.step(token, step, layer), CommandReply::Done);
         }

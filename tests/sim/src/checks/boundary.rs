@@ -1,11 +1,13 @@
-//! Nothing crosses between teams: a layer built with one team's secret never ends up in another
-//! team's images, and no team publishes to another's image or deploys to another's fleet.
+//! Nothing crosses between teams: no task receives another team's secret, a layer built with one
+//! never ends up in another team's images, and no team publishes to another's image or deploys to
+//! another's fleet.
 
 use std::collections::BTreeMap;
 
 use oast_model::digest::Digest;
 use oast_model::ledger::Ledger;
 use oast_model::names::TeamName;
+use oast_model::task::{TaskAssignment, WorkOrder};
 
 use super::Wrong;
 
@@ -28,6 +30,25 @@ impl Boundary {
             "a layer with a secret of {owner} is in an image of {team}"
         ))
     }
+}
+
+/// Checks that a task received only secrets of its team that one of its steps names.
+pub fn check_secrets(assignment: &TaskAssignment) -> Wrong {
+    let steps = match &assignment.work {
+        WorkOrder::Bake { bake, .. } => bake.steps.as_slice(),
+        _ => &[],
+    };
+    let is_named = |name: &str| {
+        let mut named = steps.iter().flat_map(|step| step.action.secrets());
+        named.any(|secret| secret.name.as_str() == name)
+    };
+    let (task, team) = (assignment.task, &assignment.team);
+    let mut received = assignment.secrets.iter();
+    let (name, owner) =
+        received.find(|(name, owner)| *owner != team.as_str() || !is_named(name))?;
+    Some(format!(
+        "{task} of {team} received the secret {name} of {owner}"
+    ))
 }
 
 /// Checks that each version belongs to the team of its image, and to that of every fleet that

@@ -59,7 +59,9 @@ fn retry(rng: &mut Rng, finished: &[RunRecord], open: &[RunId], team: TeamName) 
 
 /// Revokes or forgets a known layer, a layer of a version, or a nonexistent one.
 fn revoke(rng: &mut Rng, ledger: &Ledger) -> Command {
-    let known = ledger.layers().iter().map(|(key, _)| *key);
+    // Revoking needs a layer's key, and forgetting needs its index.
+    let known = ledger.layers().iter();
+    let known = known.flat_map(|(index, layer)| [*index, layer.key]);
     let versions = ledger.versions().iter().map(|(_, version)| version);
     let published = versions.flat_map(|version| version.image.layers.clone());
     let revoked = ledger.revoked().keys().copied();

@@ -8,7 +8,8 @@ use oast_model::fleet::{
     FleetWatch, GateOutcome, GateReading, InstanceState, InstanceView, ObservedFleet,
 };
 use oast_model::ids::LeaseToken;
-use oast_model::pipeline::{Arch, Pipeline, RunStep, SecretDelivery, SecretUse, StartConditions};
+use oast_model::ledger::Ledger;
+use oast_model::pipeline::{Arch, Pipeline, StartConditions};
 use oast_model::task::{
     AttemptOutcome, SourceOutput, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
 };
@@ -17,11 +18,12 @@ use oast_worker::bake::key::{self, KeyScope, StepEnvironment};
 use super::batch::{BatchJob, Want};
 use super::{Job, Link};
 use crate::bugs::{Bug, planted};
+use crate::checks::boundary;
 use crate::cloud::{Call, Cloud, Quality, Refusal, Seen, Verb};
 use crate::event::Event;
 use crate::network::Place;
 use crate::queue::{MS, Micros, SECOND};
-use crate::recipe::{NO_FILE, Recipe, name};
+use crate::recipe::{NO_FILE, Recipe, fetch_step};
 use crate::world::World;
 
 /// One in this many source tasks finds a pipeline that names another team's objects.
@@ -32,6 +34,18 @@ const POLL: Micros = 40 * MS;
 const HEALTHY_MAX: Micros = 5 * SECOND;
 /// Time one call may take before its outcome counts as unknown.
 const CALL_MAX: Micros = 15 * SECOND;
+
+/// Adds the secrets that the leader sends with an assignment. A value is the name of its owner.
+pub fn with_secrets(ledger: &Ledger, mut assignment: TaskAssignment) -> TaskAssignment {
+    for (team, name) in ledger.secrets_for(&assignment) {
+        let is_teamless = planted(Bug::TeamlessSecrets);
+        let mut stored = ledger.secrets().keys();
+        let found = stored.find(|key| key.1 == name && (key.0 == team || is_teamless));
+        let value = found.map(|(owner, _)| (name.to_string(), owner.to_string()));
+        assignment.secrets.extend(value);
+    }
+    assignment
+}
 
 /// Observes a fleet in the cloud.
 pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFleet {
@@ -90,6 +104,7 @@ impl World {
     /// Starts a leased task, unless it has already started.
     pub fn begin_work(&mut self, worker: usize, assignment: TaskAssignment) {
         let token = assignment.token;
+        self.record_violation(boundary::check_secrets(&assignment));
         let Some(running) = self.workers[worker].running.as_mut() else {
             return;
         };
@@ -312,7 +327,9 @@ impl World {
         }
         let place = u16::try_from(step).unwrap_or(u16::MAX);
         let parent = done.last().map(|layer| layer.key);
-        let known = self.oracle.ledger().layers().get(&key).cloned();
+        let ledger = self.oracle.ledger();
+        let cache = ledger.cache_view(ledger.leases().get(&token));
+        let known = cache.get(step, &key).cloned();
         // The first step is the same for all teams, except for the secret that it uses.
         let known = known.filter(|_| step == 0 && !begun);
         if let Some(layer) = &known {
@@ -590,14 +607,6 @@ impl World {
 /// are unique each time.
 fn layer_key(assignment: &TaskAssignment, step: usize) -> Digest {
     if let (0, WorkOrder::Bake { trust, .. }) = (step, &assignment.work) {
-        let secret = SecretUse {
-            name: name("key"),
-            delivery: SecretDelivery::Env("KEY".to_owned()),
-        };
-        let fetch = RunStep {
-            secrets: vec![secret],
-            ..RunStep::new("fetch --with $KEY")
-        };
         let team = match planted(Bug::TeamlessLayers) {
             true => "everybody",
             false => assignment.team.as_str(),
@@ -612,7 +621,7 @@ fn layer_key(assignment: &TaskAssignment, step: usize) -> Digest {
         return key::run(
             scope,
             Digest::of(b"debian"),
-            &fetch,
+            &fetch_step(),
             &StepEnvironment::fresh(),
             &[],
         );

@@ -467,7 +467,7 @@ impl ActiveBake<'_> {
                 Some(below) => Some(self.load_layer(below, &title)?),
                 None => {
                     let token = self.attempt.lease.token;
-                    let found = self.engine.finder.find(&[key], token).await;
+                    let found = self.engine.finder.find(0, &[key], token).await;
                     found.get(&key).cloned()
                 }
             };

@@ -156,7 +156,12 @@ struct Known(BTreeMap<Digest, CachedLayer>);
 
 #[tonic::async_trait]
 impl LayerLookup for Known {
-    async fn find(&self, keys: &[Digest], _token: LeaseToken) -> BTreeMap<Digest, CachedLayer> {
+    async fn find(
+        &self,
+        _first_step: usize,
+        keys: &[Digest],
+        _token: LeaseToken,
+    ) -> BTreeMap<Digest, CachedLayer> {
         let known = keys.iter().filter_map(|key| self.0.get_key_value(key));
         known.map(|(key, layer)| (*key, layer.clone())).collect()
     }
@@ -381,6 +386,7 @@ impl Place {
             token,
             attempt: 1,
             run: None,
+            needs_proof: false,
             team: "shop".parse().unwrap(),
             work: WorkOrder::Bake {
                 bake: Box::new(self.baker.request.bake.clone()),

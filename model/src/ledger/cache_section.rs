@@ -1,0 +1,165 @@
+//! Sections of the layer cache, one for each sequence of steps.
+//!
+//! Workers compute layer keys, partly from inputs that the ledger never sees, so it cannot check a
+//! key. It does know which step a lease reports. It files the layer in the section of that step,
+//! and a key is looked up only in the sections of its step. A worker therefore cannot supply a layer
+//! for a step that it was never assigned, whichever key it names.
+//!
+//! ```text
+//! index = section (16 bytes) ++ first 16 bytes of the key
+//! section = hash of the base and all steps up to this one, and of the team if it is private
+//! ```
+//!
+//! A section omits what does not change a key, such as titles and timeouts. Otherwise equal keys
+//! would miss each other.
+
+use serde::Serialize;
+
+use super::assignment::trust_of;
+use super::{Ledger, Run};
+use crate::bake::TrustScope;
+use crate::codec;
+use crate::digest::Digest;
+use crate::names::TeamName;
+use crate::pipeline::{BakeSpec, BaseImage, CopySource, FilePlace, StepAction, StepEnvironment};
+use crate::units::TimeSpan;
+
+const SECTION_BYTES: usize = 16;
+
+/// The common prefix of the indexes in one section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CacheSection([u8; SECTION_BYTES]);
+
+impl CacheSection {
+    /// The section of an index.
+    pub(super) fn of(index: &Digest) -> CacheSection {
+        CacheSection(std::array::from_fn(|at| index.as_bytes()[at]))
+    }
+
+    /// The index of a key in this section.
+    pub(super) fn index(self, key: &Digest) -> Digest {
+        let mut index = [0; 2 * SECTION_BYTES];
+        index[..SECTION_BYTES].copy_from_slice(&self.0);
+        index[SECTION_BYTES..].copy_from_slice(&key.as_bytes()[..SECTION_BYTES]);
+        Digest::from_bytes(index)
+    }
+}
+
+/// The sections of one step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StepSections {
+    /// For all teams; None if the layer holds a team's data.
+    pub shared: Option<CacheSection>,
+    /// For the run's team.
+    pub private: CacheSection,
+}
+
+impl StepSections {
+    /// The shared section, then the private one.
+    pub(super) fn all(&self) -> impl Iterator<Item = CacheSection> {
+        self.shared.into_iter().chain([self.private])
+    }
+}
+
+/// A base and the steps on it, up to one of them.
+struct StepPrefix {
+    digest: Digest,
+    /// One of them uses the team's files, images, secrets or step caches.
+    has_team_data: bool,
+}
+
+impl StepPrefix {
+    fn sections(&self, team: &TeamName) -> StepSections {
+        StepSections {
+            shared: (!self.has_team_data).then(|| CacheSection::of(&self.digest)),
+            private: CacheSection::of(&hash(&(self.digest, team))),
+        }
+    }
+}
+
+fn hash(inputs: &impl Serialize) -> Digest {
+    Digest::of(&codec::encode(inputs))
+}
+
+/// The sections of each step of a run's bake, the base first. A step that only changes settings has
+/// those of the step before it.
+pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
+    let Some(pipeline) = &run.pipeline else {
+        return Vec::new();
+    };
+    let (bake, trust) = (&pipeline.bake, trust_of(run));
+    let limited = ledger.limited_secrets(run, bake);
+    let (mut environment, fresh) = (StepEnvironment::initial(bake), StepEnvironment::fresh());
+    let mut prefix = base(bake, &trust);
+    let mut sections = prefix.sections(&run.team);
+    let mut all = vec![sections];
+    for step in &bake.steps {
+        let action = &step.action;
+        if !action.is_setting() {
+            let runs_commands = matches!(action, StepAction::Run(_) | StepAction::Ansible(_));
+            let seen = match runs_commands && step.policy.is_none() {
+                true => &environment,
+                false => &fresh,
+            };
+            let secrets = action.secrets().iter();
+            let limits: Vec<_> = secrets.map(|used| limited.get(&used.name)).collect();
+            let settings = (&seen.env, &seen.workdir, &seen.user);
+            prefix = StepPrefix {
+                digest: hash(&(prefix.digest, &trust, essence(action), settings, limits)),
+                has_team_data: prefix.has_team_data
+                    || trust != TrustScope::Protected
+                    || uses_team_data(action),
+            };
+            sections = prefix.sections(&run.team);
+        }
+        environment.set(action);
+        all.push(sections);
+    }
+    all
+}
+
+fn base(bake: &BakeSpec, trust: &TrustScope) -> StepPrefix {
+    let (source, has_team_data) = match &bake.from {
+        BaseImage::Distribution { .. } => {
+            let mirror = bake.mirror.as_ref().map(|mirror| (&mirror.url, trust));
+            let source = hash(&(&bake.from, &bake.packages, &bake.sources, mirror));
+            (source, mirror.is_some() && *trust != TrustScope::Protected)
+        }
+        BaseImage::File(file) => match &file.place {
+            FilePlace::Url { checksum, .. } => (hash(&(file.format, checksum)), false),
+            _ => (hash(&bake.from.to_string()), true),
+        },
+        BaseImage::Azure(image) => (hash(image), false),
+        // Two channels may point to the same version.
+        BaseImage::Image { image, .. } => (hash(image), true),
+        BaseImage::Template => (hash(&bake.from), true),
+    };
+    StepPrefix {
+        digest: hash(&(bake.arch, source)),
+        has_team_data,
+    }
+}
+
+/// A step without the settings that have no effect on its layer.
+fn essence(action: &StepAction) -> StepAction {
+    let mut action = action.clone();
+    match &mut action {
+        StepAction::Run(run) => (run.timeout, run.retries) = (TimeSpan::from_secs(0), 0),
+        StepAction::Ansible(play) => play.timeout = TimeSpan::from_secs(0),
+        // Keys identify the content of files and downloads, not their location.
+        StepAction::Copy(copy) if !matches!(copy.source, CopySource::Image { .. }) => {
+            copy.from.clear();
+        }
+        _ => {}
+    }
+    action
+}
+
+fn uses_team_data(action: &StepAction) -> bool {
+    let own = match action {
+        StepAction::Run(run) => !run.caches.is_empty(),
+        StepAction::Copy(copy) => matches!(copy.source, CopySource::Image { .. }),
+        _ => false,
+    };
+    own || !action.secrets().is_empty() || !action.sources().is_empty()
+}
