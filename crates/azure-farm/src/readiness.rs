@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 pub(crate) mod access;
 pub(crate) mod inbound;
 pub(crate) mod quota;
+mod references;
 mod security_rules;
 
 /// How long fleets share an answer. It is short, so that the next examination sees a fix.
@@ -49,6 +50,26 @@ impl ReadinessChecks {
     async fn read(&self, call: &ArmCall) -> Reading {
         let read = async || self.azure.read(call, READ).await.map(Arc::new);
         self.slot(call, MAX_AGE).get_or_init(read).await.clone()
+    }
+
+    /// Reads the resource that a fleet names under `key`, or adds the finding that says why that failed.
+    async fn existing(
+        &self,
+        call: &ArmCall,
+        id: &str,
+        key: &str,
+        findings: &mut Vec<FleetFinding>,
+    ) -> Option<Arc<Value>> {
+        let problem = match self.read(call).await {
+            Ok(body) => return Some(body),
+            Err(problem) => problem,
+        };
+        let grant = "assign the workers' role of the current template there";
+        findings.push(match problem.class {
+            ErrorClass::NotFound => missing(id, key),
+            _ => unchecked(id, &problem, grant),
+        });
+        None
     }
 
     /// Reads a list as an array, and keeps what `reduce` returns for each element.
@@ -94,6 +115,10 @@ pub(crate) fn unchecked(what: &str, problem: &AzureError, grant: &str) -> FleetF
             "try again later",
         ),
     }
+}
+
+fn missing(id: &str, key: &str) -> FleetFinding {
+    FleetFinding::blocker(format!("{id} does not exist"), format!("correct {key}"))
 }
 
 fn elements(list: &Value) -> &[Value] {

@@ -20,6 +20,7 @@ pub mod disks;
 pub mod extensions;
 pub mod galleries;
 pub mod groups;
+pub mod identities;
 pub mod images;
 pub mod instances;
 pub mod interfaces;

@@ -52,7 +52,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--lenient-versions" => options.settings.lenient_versions = true,
             "--virtual-retry-after" => options.settings.virtual_retry_after = true,
             "--anonymous" => options.settings.anonymous = true,
-            _ => return Err(format!("what is {arg}?\n{USAGE}")),
+            _ => return Err(format!("unknown argument {arg}\n{USAGE}")),
         }
     }
     if options.https.is_some() != options.folder.is_some() {
@@ -67,6 +67,10 @@ fn read<T: std::str::FromStr>(text: &str) -> Result<T, String> {
 
 #[tokio::main]
 async fn main() -> std::process::ExitCode {
+    if std::env::args().any(|arg| arg == "--help" || arg == "-h") {
+        println!("{USAGE}");
+        return std::process::ExitCode::SUCCESS;
+    }
     let options = match parse(std::env::args().skip(1)) {
         Ok(options) => options,
         Err(why) => {

@@ -1,13 +1,16 @@
-//! What templates create and no client calls: identities, storage, workspaces and roles. It also
+//! What templates create and clients hardly call: identities, storage, workspaces and roles. It also
 //! keeps the scripts of extensions, which Azure never returns.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::http::{Method, Reply, Target};
+use crate::problem::Problem;
 use crate::store::{Key, Store, key};
 
 pub(crate) const EXTENSION: &str = "Microsoft.Compute/virtualMachines/extensions";
+pub(crate) const IDENTITY: &str = "Microsoft.ManagedIdentity/userAssignedIdentities";
 pub(crate) const ROLE_DEFINITION: &str = "Microsoft.Authorization/roleDefinitions";
 
 /// The bodies of recorded resources, each with its `id`, `name`, `type` and `scope`.
@@ -27,6 +30,25 @@ impl DeploymentRecords {
 
     pub(crate) fn get(&self, id: &str) -> Option<&Value> {
         self.bodies.get(&key(id))
+    }
+
+    /// Creates or reads a managed identity.
+    pub(crate) fn answer_identity(
+        &mut self,
+        method: Method,
+        target: &Target,
+    ) -> Result<Reply, Problem> {
+        let (id, name) = (target.id(), target.name());
+        match method {
+            Method::Get => {}
+            Method::Put => self.insert(&id, json!({"id": id, "name": name, "type": IDENTITY})),
+            _ => return Err(Problem::no_method(method.name())),
+        }
+        let body = self.get(&id).ok_or_else(|| {
+            let message = format!("The Resource '{IDENTITY}/{name}' was not found.");
+            Problem::new(404, "ResourceNotFound", message)
+        })?;
+        Ok(Reply::json(200, body.clone()))
     }
 
     pub(crate) fn of_type<'a>(&'a self, kind: &'a str) -> impl Iterator<Item = &'a Value> {

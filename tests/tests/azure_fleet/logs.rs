@@ -28,6 +28,11 @@ pub fn declare_rules(cloud: &Cloud) -> Result<String> {
     )?;
     let identity =
         format!("{GROUP}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/fleet");
+    cloud.tell(
+        Method::Put,
+        &format!("{identity}?api-version=2023-01-31"),
+        &body,
+    )?;
     Ok(format!(", identity: {identity}, logs: {{ rule: {rule} }}"))
 }
 

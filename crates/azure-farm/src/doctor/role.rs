@@ -89,6 +89,10 @@ pub const FEATURE_ACTIONS: &[(&str, &str)] = &[
         "checking that a public load balancer can reach a fleet",
     ),
     (
+        "Microsoft.ManagedIdentity/userAssignedIdentities/read",
+        "checking that `azure.identity` exists",
+    ),
+    (
         "Microsoft.Network/publicIPAddresses/join/action",
         "adopted instances with a public address",
     ),

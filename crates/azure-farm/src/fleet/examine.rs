@@ -121,6 +121,10 @@ impl FleetRouter {
             demand.wanted += u64::from(set.count);
             demand.existing += found.as_ref().map_or(0, |found| found.instances as u64);
         }
+        // An adopted Uniform set keeps its own identity.
+        if !(azure.adopt && azure.orchestration == OrchestrationMode::Uniform) {
+            findings.extend(checks.references(azure).await);
+        }
         findings.extend(checks.access(&needed).await);
         for (region, demand) in demands {
             findings.extend(

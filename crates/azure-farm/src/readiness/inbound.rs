@@ -4,9 +4,9 @@
 //! balancer. A public Standard load balancer is closed unless a network security group admits the
 //! traffic, and the groups of the subnet and of the interface must both admit it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use oast_azure::ErrorClass;
 use oast_azure::compute::galleries::normalize_region;
 use oast_azure::compute::{network, pools};
 use oast_model::fleet::FleetFinding;
@@ -14,7 +14,7 @@ use oast_model::resource::AzureInstances;
 use serde_json::Value;
 
 use super::security_rules::{Traffic, TrafficSource, denying_rule};
-use super::{ReadinessChecks, elements, unchecked};
+use super::{ReadinessChecks, elements, missing};
 
 /// The key of the instances' own security group.
 pub(crate) const GROUP_KEY: &str = "`azure.networkSecurityGroup`";
@@ -70,6 +70,16 @@ fn part<'b>(balancer: &'b Value, list: &str, reference: &Value) -> Option<&'b Va
     Some(&found["properties"])
 }
 
+/// The port on which a rule's traffic reaches an instance; `None` if it covers all ports.
+fn instance_port(rule: &Value) -> Option<u64> {
+    // With a floating address, the instance receives the frontend's port.
+    let port = match rule["enableFloatingIP"] == true {
+        true => &rule["frontendPort"],
+        false => &rule["backendPort"],
+    };
+    port.as_u64().filter(|port| *port != 0)
+}
+
 impl SecurityGroups {
     /// The problem and its fix, if a group denies the traffic.
     fn denial(&self, traffic: Traffic<'_>) -> Option<(String, String)> {
@@ -97,13 +107,7 @@ impl SecurityGroups {
         )?;
         let is_public =
             frontend["publicIPAddress"].is_object() || frontend["publicIPPrefix"].is_object();
-        // With a floating address, the instance receives the frontend's port.
-        let port = match rule["enableFloatingIP"] == true {
-            true => &rule["frontendPort"],
-            false => &rule["backendPort"],
-        };
-        // Port 0 stands for all ports.
-        let port = port.as_u64().filter(|port| *port != 0)?;
+        let port = instance_port(rule)?;
         if is_public
             && balancer["sku"]["name"] == "Standard"
             && self.complete
@@ -160,6 +164,22 @@ fn unused(balancer: &Value, pool: &str, key: &str) -> Option<FleetFinding> {
     })
 }
 
+/// The warning for a pool whose rules all send traffic to other ports than the fleet serves.
+fn other_port(balancer: &Value, pool: &str, served: u16) -> Option<FleetFinding> {
+    let rules = pools::rules(balancer, "loadBalancingRules", pool);
+    // A rule for all ports includes the served one.
+    let ports: Option<BTreeSet<u64>> = rules.map(instance_port).collect();
+    let ports = ports.filter(|ports| !ports.is_empty() && !ports.contains(&served.into()))?;
+    let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
+    let (name, ports) = (text(&balancer["name"]), ports.join(" and "));
+    Some(FleetFinding::warning(
+        format!(
+            "load balancer {name} sends traffic to port {ports}, but the fleet serves port {served}"
+        ),
+        "change `serve.port`, or the backend port of the rule and its probe",
+    ))
+}
+
 impl ReadinessChecks {
     /// Checks that a set's subnet, group and pools exist, and that their rules deliver traffic.
     pub(crate) async fn inbound(&self, set: &SetNetwork<'_>) -> Vec<FleetFinding> {
@@ -179,6 +199,7 @@ impl ReadinessChecks {
                 Some(owner) if !pools::is_gateway(pool) => {
                     findings.extend(misplaced(&owner, set.region, key));
                     findings.extend(unused(&owner, pool, key));
+                    findings.extend(other_port(&owner, pool, set.port));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }
                 _ => may_deliver = true,
@@ -235,24 +256,8 @@ impl ReadinessChecks {
         key: &str,
         findings: &mut Vec<FleetFinding>,
     ) -> Option<Arc<Value>> {
-        let problem = match self.read(&network::get(id)).await {
-            Ok(body) => return Some(body),
-            Err(problem) => problem,
-        };
-        findings.push(match problem.class {
-            ErrorClass::NotFound => missing(id, key),
-            _ => unchecked(
-                id,
-                &problem,
-                "assign the workers' role of the current template there",
-            ),
-        });
-        None
+        self.existing(&network::get(id), id, key, findings).await
     }
-}
-
-fn missing(id: &str, key: &str) -> FleetFinding {
-    FleetFinding::blocker(format!("{id} does not exist"), format!("correct {key}"))
 }
 
 fn misplaced(resource: &Value, region: &str, key: &str) -> Option<FleetFinding> {

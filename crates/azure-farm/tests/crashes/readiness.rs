@@ -62,8 +62,8 @@ async fn put_group(site: &TestSite<'_>, name: &str, rules: &[(&str, &str, &str)]
     id(site, &path)
 }
 
-/// A set behind a public load balancer that forwards port 80 to 8080.
-async fn public_set(site: &TestSite<'_>, mode: OrchestrationMode, options: &Value) -> SetSpec {
+/// Writes a public load balancer that forwards port 80 to `port`.
+async fn put_balancer(site: &TestSite<'_>, port: u16) {
     put(site, "publicIPAddresses/web", json!({})).await;
     let part = |path: &str| json!({"id": id(site, &format!("loadBalancers/web/{path}"))});
     let balancer = json!({
@@ -71,14 +71,19 @@ async fn public_set(site: &TestSite<'_>, mode: OrchestrationMode, options: &Valu
             "publicIPAddress": {"id": id(site, "publicIPAddresses/web")},
         }}],
         "backendAddressPools": [{"name": "all"}],
-        "probes": [{"name": "http", "properties": {"protocol": "Http", "port": 8080}}],
+        "probes": [{"name": "http", "properties": {"protocol": "Http", "port": port}}],
         "loadBalancingRules": [{"name": "http", "properties": {
-            "protocol": "Tcp", "frontendPort": 80, "backendPort": 8080, "probe": part("probes/http"),
+            "protocol": "Tcp", "frontendPort": 80, "backendPort": port, "probe": part("probes/http"),
             "frontendIPConfiguration": part("frontendIPConfigurations/public"),
             "backendAddressPool": part("backendAddressPools/all"),
         }}],
     });
     put(site, "loadBalancers/web", balancer).await;
+}
+
+/// A set behind a public load balancer that forwards port 80 to 8080.
+async fn public_set(site: &TestSite<'_>, mode: OrchestrationMode, options: &Value) -> SetSpec {
+    put_balancer(site, 8080).await;
     let mut set = site.set(mode, SIZE, options);
     set.azure.as_mut().expect("on Azure").pool =
         Some(id(site, "loadBalancers/web/backendAddressPools/all"));
@@ -270,6 +275,48 @@ async fn a_resource_that_does_not_exist_is_reported_with_its_key() {
         let expected = format!("{path} does not exist: correct `azure.{key}`");
         assert_blocked(&examine(&site, &set).await, &[&expected]);
     }
+}
+
+#[tokio::test]
+async fn an_identity_or_a_log_rule_is_reported_until_it_exists() {
+    let stage = Stage::new();
+    let site = TestSite::new(&stage, json!({})).await;
+    let bench = &site.farm.bench;
+    let providers = format!("{}/providers", bench.scope.path());
+    let identity = format!("{providers}/Microsoft.ManagedIdentity/userAssignedIdentities/web");
+    let rule = format!("{providers}/Microsoft.Insights/dataCollectionRules/web");
+    let mut set = site.set(Flexible, SIZE, &json!({"logs": {"rule": rule}}));
+    set.azure.as_mut().expect("on Azure").identity = Some(identity.clone());
+    let body = json!({"location": REGION, "properties": {"destinations": {}, "dataFlows": []}});
+    for (id, key, version) in [
+        (identity, "azure.identity", "2023-01-31"),
+        (rule, "azure.logs.rule", "2023-03-11"),
+    ] {
+        let expected = format!("{id} does not exist: correct `{key}`");
+        assert_blocked(&examine(&site, &set).await[..1], &[&expected]);
+        let put = ArmCall::new(Method::PUT, format!("{id}?api-version={version}"));
+        bench
+            .azure
+            .run(&put.with_json(&body), LONG)
+            .await
+            .expect(key);
+    }
+    assert_eq!(examine(&site, &set).await, []);
+}
+
+#[tokio::test]
+async fn a_load_balancer_that_forwards_to_another_port_is_reported() {
+    let stage = Stage::new();
+    let site = TestSite::new(&stage, json!({})).await;
+    let group = put_group(&site, "web", &[("Allow", "Internet", "*")]).await;
+    let set = public_set(&site, Flexible, &json!({"networkSecurityGroup": group})).await;
+    put_balancer(&site, 3000).await;
+    let findings = examine(&site, &set).await;
+    let expected = "sends traffic to port 3000, but the fleet serves port 8080";
+    assert!(
+        matches!(&findings[..], [one] if !one.blocks && one.problem.ends_with(expected)),
+        "{findings:?}"
+    );
 }
 
 #[tokio::test]

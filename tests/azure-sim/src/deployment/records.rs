@@ -7,11 +7,10 @@ use serde_json::{Value, json};
 use super::order::PlannedResource;
 use super::{Deployer, roles};
 use crate::json;
-use crate::recorded::{EXTENSION, ROLE_DEFINITION};
+use crate::recorded::{EXTENSION, IDENTITY, ROLE_DEFINITION};
 use crate::store::key;
 use crate::template::guid;
 
-const IDENTITY: &str = "Microsoft.ManagedIdentity/userAssignedIdentities";
 const WORKSPACE: &str = "Microsoft.OperationalInsights/workspaces";
 const TABLE: &str = "Microsoft.OperationalInsights/workspaces/tables";
 const ACCOUNT: &str = "Microsoft.Storage/storageAccounts";

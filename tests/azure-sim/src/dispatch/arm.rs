@@ -47,6 +47,10 @@ impl World {
         if let Some(listed) = self.list_permissions(request) {
             return listed;
         }
+        if provider == "microsoft.managedidentity" && route == "userassignedidentities" {
+            self.permit(request, &action_name(&target, request.method), &target.id())?;
+            return self.deployments.answer_identity(request.method, &target);
+        }
         let about = classify_path(&target, &provider, &route, &version)?;
         let action = action_name(&target, request.method);
         let principal = self.permit(request, &action, &target.id())?;
