@@ -36,25 +36,37 @@ pub(crate) fn provider_error(doing: impl Into<String>, problem: &AzureError) -> 
     ProviderError {
         kind,
         doing: doing.into(),
-        reason: format!("{problem}{}", hint(problem)),
+        reason: explain(problem),
     }
 }
 
 /// Maps an Azure error in a long task to an infrastructure error. The whole task is retried and
 /// resumes where it stopped, so every error except an invalid request counts as the farm's fault.
 pub(crate) fn attempt_error(doing: &str, problem: &AzureError) -> AttemptError {
-    AttemptError::errored(format!("{doing}: {problem}{}", hint(problem)))
+    AttemptError::errored(format!("{doing}: {}", explain(problem)))
 }
 
 pub(crate) fn operation_attempt_error(doing: &str, error: &OperationError) -> AttemptError {
     attempt_error(doing, error.problem())
 }
 
+/// Azure's message, followed by the fix if one is known.
+fn explain(problem: &AzureError) -> String {
+    let message = problem.to_string();
+    match hint(problem) {
+        "" => message,
+        hint => format!("{}{hint}", message.trim_end_matches('.')),
+    }
+}
+
 /// The key to change, for rejections that a skipped preflight check would have found.
 fn hint(problem: &AzureError) -> &'static str {
     match problem.code.as_str() {
-        "RequestDisallowedByPolicy" => {
+        "RequestDisallowedByPolicy" if problem.message.to_lowercase().contains(" tag") => {
             "; set required tags in `bake.azure.tags` or the fleet's `azure.tags`"
+        }
+        "RequestDisallowedByPolicy" => {
+            "; change the setting that the policy forbids, such as a size, a region or the tags, or ask for an exemption"
         }
         "AuthorizationFailed" | "LinkedAuthorizationFailed" => {
             "; assign the workers' role of the current template on that scope"

@@ -79,7 +79,7 @@ impl PublishJob<'_> {
         match &made {
             Ok(()) => self.log_line(format!("{route} is ready in {}", self.region)),
             Err(error) => self.log_line(format!(
-                "warning: using the full replica instead of {route}: {}",
+                "warning: using the full replica instead of {route} (`publish.azure.fastCopy: false` skips the attempt): {}",
                 reason_of(error)
             )),
         }

@@ -125,8 +125,8 @@ impl fmt::Display for RouteObstacle {
             RouteObstacle::EncryptionSet => {
                 "a shallow version does not support disk encryption sets"
             }
-            RouteObstacle::NoManagedImage => "no managed image was made",
-            RouteObstacle::NoShallowVersion => "no shallow version was made",
+            RouteObstacle::NoManagedImage => "no managed image was made (see the publish log)",
+            RouteObstacle::NoShallowVersion => "no shallow version was made (see the publish log)",
         })
     }
 }

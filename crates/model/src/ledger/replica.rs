@@ -198,14 +198,13 @@ impl Ledger {
             return Vec::new();
         }
         let Some(wait) = self.replica_wait(fleet, version) else {
-            let mut notes = vec![format!("{version} starts from its full replica")];
+            let mut note = format!("{version} starts from its full replica");
             if self.has(Feature::FastCopies) {
                 let first = fleet_obstacles(fleet).for_batch(batches[0]);
-                notes.push(format!(
-                    "the first batch of a new version starts at best from {first}"
-                ));
+                note =
+                    format!("{note}. A version that is still replicating would start from {first}");
             }
-            return notes;
+            return vec![note];
         };
         // A batch that waits for the full replica holds up all later ones.
         let mut notes = Vec::new();

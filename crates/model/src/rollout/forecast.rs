@@ -11,6 +11,7 @@ use crate::fleet::{ObservedFleet, VersionRef};
 use crate::ledger::{BatchKind, FleetRecord};
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::RolloutGate;
+use crate::resource::OrchestrationMode;
 use crate::units::TimeSpan;
 
 /// Maximum instance names printed per batch; larger batches show only the first and last.
@@ -63,6 +64,8 @@ pub struct RolloutPlan {
     pub extra: Vec<InstanceName>,
     /// The expected provider calls.
     pub calls: CallForecast,
+    /// Whether a reimage creates a new VM and deletes the old one, as in a Flexible set.
+    pub replaces_vms: bool,
     /// The minimum duration: the sum of all soaks.
     pub at_least: Duration,
     /// The duration if every instance takes its full deadline, excluding waits for approvals and
@@ -101,6 +104,8 @@ pub fn forecast(
         protected: Vec::new(),
         extra: Vec::new(),
         calls: CallForecast::default(),
+        replaces_vms: (fleet.spec.azure.as_ref())
+            .is_some_and(|azure| azure.orchestration == OrchestrationMode::Flexible),
         at_least: Duration::ZERO,
         at_most: Duration::ZERO,
         waits_for: Vec::new(),
@@ -229,7 +234,14 @@ impl fmt::Display for RolloutPlan {
         } = self.calls;
         let calls = [
             (create, "create"),
-            (reimage, "reimage"),
+            (
+                reimage,
+                if self.replaces_vms {
+                    "replace"
+                } else {
+                    "reimage"
+                },
+            ),
             (drain, "drain"),
             (delete, "delete"),
         ];

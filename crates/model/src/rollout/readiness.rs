@@ -19,14 +19,24 @@ pub fn obstacles(seen: &ObservedFleet) -> Option<String> {
     (!texts.is_empty()).then(|| texts.join("; "))
 }
 
-/// What to do instead of a rollout's first batch. Rollbacks and restarts always begin.
+/// Whether the findings bear on a rollout now. Rollbacks and restarts always begin.
+fn is_subject(rollout: &Rollout) -> bool {
+    let is_new = rollout.phase == RolloutPhase::Planned && rollout.batches.is_empty();
+    is_new && !(rollout.skips_waits() || rollout.rollback || rollout.urgent)
+}
+
+/// The findings that keep a rollout from beginning.
+pub(super) fn obstacles_of(rollout: &Rollout, seen: &ObservedFleet) -> Option<String> {
+    obstacles(seen).filter(|_| is_subject(rollout))
+}
+
+/// What to do instead of a rollout's first batch.
 pub(super) fn hold_back(
     rollout: &Rollout,
     seen: &ObservedFleet,
     now: Timestamp,
 ) -> Option<PlannerDecision> {
-    let is_new = rollout.phase == RolloutPhase::Planned && rollout.batches.is_empty();
-    if !is_new || rollout.skips_waits() || rollout.rollback || rollout.urgent {
+    if !is_subject(rollout) {
         return None;
     }
     let until = rollout.began_at + EXAMINATION_WAIT.duration();
@@ -38,7 +48,7 @@ pub(super) fn hold_back(
         Some(reason) if now < until => Some(wait(format!("checking again: {reason}"))),
         Some(reason) => Some(PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason,
+            reason: format!("no instance was changed, because {reason}"),
             errored: true,
         }),
         None if seen.examining && now < until => Some(wait(

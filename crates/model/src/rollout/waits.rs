@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::plan::{pending_gate, saw_last_batch};
+use super::readiness::obstacles_of;
 use crate::fleet::{GateOutcome, GateReading, ObservedFleet};
 use crate::ledger::{BatchPhase, OperatorStamp, Rollout, RolloutPhase};
 use crate::names::FleetName;
@@ -35,6 +36,8 @@ pub enum RolloutWait {
     Provider(String),
     /// Its version has no full replica on Azure yet. Holds the reason if no fast copy helps.
     Replica(Option<String>),
+    /// The cloud would reject the fleet's settings, or leave it unreachable.
+    Misconfigured(String),
 }
 
 /// External conditions that can block a rollout.
@@ -63,7 +66,10 @@ impl RolloutWait {
             Some(error) if !needs_user && rollout.ended_at.is_none() => {
                 Some(RolloutWait::Provider(error.clone()))
             }
-            _ => wait,
+            _ if needs_user => wait,
+            _ => (around.seen.and_then(|seen| obstacles_of(rollout, seen)))
+                .map(RolloutWait::Misconfigured)
+                .or(wait),
         }
     }
 
@@ -150,6 +156,7 @@ impl RolloutWait {
             RolloutWait::Gate(_) => "gate",
             RolloutWait::Provider(_) => "provider",
             RolloutWait::Replica(_) => "replica",
+            RolloutWait::Misconfigured(_) => "misconfigured",
         }
     }
 
@@ -165,6 +172,7 @@ impl RolloutWait {
             RolloutWait::Window(_)
             | RolloutWait::Gate(_)
             | RolloutWait::Provider(_)
+            | RolloutWait::Misconfigured(_)
             | RolloutWait::Replica(_) => String::new(),
         }
     }
@@ -180,6 +188,7 @@ impl RolloutWait {
             | RolloutWait::Window(_)
             | RolloutWait::Soak(_)
             | RolloutWait::Provider(_)
+            | RolloutWait::Misconfigured(_)
             | RolloutWait::Replica(_)
             | RolloutWait::Gate(_) => self.to_string(),
         }
@@ -202,6 +211,7 @@ impl fmt::Display for RolloutWait {
             RolloutWait::Replica(Some(why)) => {
                 write!(f, "waits for the full replica on Azure, because {why}")
             }
+            RolloutWait::Misconfigured(why) => write!(f, "cannot start, because {why}"),
             RolloutWait::Gate(why) => write!(f, "waits, because {why}"),
         }
     }
