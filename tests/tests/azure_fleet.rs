@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 mod adoption;
 pub(crate) mod cloud;
 mod example;
+mod log_errors;
 mod logs;
 mod provisioning;
 mod rejections;

@@ -402,6 +402,15 @@ fn azure() -> Dashboard {
                     "Lowest number of remaining calls that Azure last reported to any worker.",
                 )
                 .with_query("min by (limit) (oast_azure_calls_left)", "{{limit}}"),
+                DashboardPanel::lines(
+                    "Image copies",
+                    PanelUnit::Count,
+                    "Regional copies that running workers have made, by route and outcome.",
+                )
+                .with_query(
+                    "sum by (route, outcome) (oast_azure_copies_total)",
+                    "{{route}} {{outcome}}",
+                ),
             ],
         )],
     }
