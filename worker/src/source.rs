@@ -20,7 +20,7 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::names::TeamName;
 use oast_model::pipeline::policy::inject;
-use oast_model::pipeline::{Pipeline, cloud_base, host_keys};
+use oast_model::pipeline::{Pipeline, cloud_base, expand_app, host_keys};
 use oast_model::resource::RemoteAccess;
 use oast_model::task::{CommitSummary, RolloutConcern, RunOrigin, SourceOutput};
 use std::collections::BTreeMap;
@@ -116,6 +116,7 @@ impl SourceExecutor {
         self.check_gaps(&pipeline, &list, &gaps)?;
         self.inject(attempt, &mut pipeline)?;
         self.prepare_for_boot(attempt, &mut pipeline);
+        expand_app(&mut pipeline);
         attempt.log.engine(
             0,
             format!(

@@ -63,6 +63,9 @@ pub struct DeployImage {
     /// The fast copy to start from on Azure; `None` for the full replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub route: Option<crate::azure::route::CopyRoute>,
+    /// The version's services and commands.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Box<crate::pipeline::AppSpec>>,
 }
 
 /// An instance's state, as its provider reports it.

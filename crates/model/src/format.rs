@@ -36,7 +36,7 @@
 //! | `read`, `print`, `visit = f` | Replaces that method of the format. `f(x)` also passes `x`. |
 //! | `schema = json` | With `read` and `print`, replaces the format of a value without inputs. |
 //! | `flatten`, `flatten = T` | Adds the keys of the field's type, or of `T`, to this map. |
-//! | `skip` | Not a key. The value is the default, or the result of `read` on the map. |
+//! | `skip` | Not a key. No file has such a variant; a field is the default, or the result of `read` on the map. |
 //!
 //! Keys are read in field order. Expressions that run while reading can use `map`, the
 //! [`MapReader`], and earlier fields, which are `None` if their value was invalid.

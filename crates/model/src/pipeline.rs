@@ -13,6 +13,7 @@
 //! The types are stored, and their bytes are hashed. Do not rename or reorder fields and variants.
 //! Give a new field `#[serde(default, skip_serializing_if = ...)]`.
 
+mod app;
 mod azure;
 mod bake;
 mod base;
@@ -36,8 +37,10 @@ mod priority;
 mod request_options;
 mod rollout;
 pub mod step;
+mod test_settings;
 mod trigger;
 
+pub use app::*;
 pub use azure::*;
 pub use bake::*;
 pub use base::*;
@@ -56,6 +59,7 @@ pub use priority::{ParsePriorityError, Priority};
 pub use request_options::RequestOptions;
 pub use rollout::*;
 pub use step::*;
+pub use test_settings::*;
 pub use trigger::*;
 
 pub use crate::document::rules;

@@ -564,6 +564,7 @@ fn test() -> impl Strategy<Value = TestSpec> {
                     timeout,
                     checks,
                     allow_failed_units: Vec::new(),
+                    setup: Default::default(),
                 })
             }
         ),
@@ -704,6 +705,7 @@ fn any_pipeline() -> impl Strategy<Value = Pipeline> {
                     rollout,
                     priority,
                     concurrency,
+                    app: None,
                 })
             },
         )

@@ -311,6 +311,7 @@ impl Recipe {
             team: team.clone(),
             inputs: BTreeMap::new(),
             priority: None,
+            app: None,
             concurrency: self.test.then(|| ConcurrencySpec {
                 group: "tested".to_owned(),
                 max: 2,
@@ -345,6 +346,7 @@ impl Recipe {
                     timeout: TimeSpan::from_secs(60),
                     checks: Vec::new(),
                     allow_failed_units: Vec::new(),
+                    setup: Default::default(),
                 })],
                 false => Vec::new(),
             },

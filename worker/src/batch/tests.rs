@@ -94,6 +94,7 @@ impl Bench {
             fleet: self.fleet.clone(),
             image: version.map(|version| DeployImage {
                 route: None,
+                app: None,
                 layers: vec![
                     Digest::of(b"base"),
                     Digest::of(&version.number.to_le_bytes()),

@@ -190,6 +190,7 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
             timeout: TimeSpan::from_secs(60),
             checks: Vec::new(),
             allow_failed_units: allowed.iter().map(|&unit| unit.to_owned()).collect(),
+            setup: Default::default(),
         }
     }
 

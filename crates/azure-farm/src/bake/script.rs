@@ -119,7 +119,8 @@ fn linux(action: &StepAction, state: &StepEnvironment) -> String {
         StepAction::Env(_)
         | StepAction::Workdir(_)
         | StepAction::User(_)
-        | StepAction::Ansible(_) => {}
+        | StepAction::Ansible(_)
+        | StepAction::App(_) => {}
     }
     script
 }

@@ -547,6 +547,7 @@ impl CheckRun<'_> {
             timeout: TEST_TIMEOUT,
             checks: vec![ImageCheck::Command("echo booted".to_owned())],
             allow_failed_units: Vec::new(),
+            setup: Default::default(),
         };
         self.publish("vm", image, Some(test)).await.map(drop)
     }

@@ -50,6 +50,7 @@ pub fn boot_test() -> BootTest {
         timeout: "10m".parse().expect("a duration"),
         checks: Vec::new(),
         allow_failed_units: Vec::new(),
+        setup: Default::default(),
     }
 }
 

@@ -39,6 +39,7 @@ async fn lifecycle(os: OsFamily, mode: OrchestrationMode) {
         timeout: "10m".parse().expect("a duration"),
         checks: vec![ImageCheck::Command("echo booted".to_owned())],
         allow_failed_units: Vec::new(),
+        setup: Default::default(),
     });
     let (farm, bench) = (&site.farm, &site.farm.bench);
     let balancers = [site.pool("a").await, site.pool("b").await];

@@ -128,6 +128,7 @@ async fn a_boot_test_uses_a_size_that_fits_or_fails_before_the_slow_work() {
         timeout: "10m".parse().expect("a duration"),
         checks: vec![ImageCheck::Command("echo booted".to_owned())],
         allow_failed_units: Vec::new(),
+        setup: Default::default(),
     };
     let mut site = TestSite::new(&stage, json!({"sizes": ["Standard_D2s_v6"]})).await;
     site.boot_tests.push(test.clone());

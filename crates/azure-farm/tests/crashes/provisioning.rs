@@ -77,6 +77,7 @@ async fn the_lint_refuses_what_would_time_out_on_azure() {
         timeout: TimeSpan::from_secs(600),
         checks: Vec::new(),
         allow_failed_units: Vec::new(),
+        setup: Default::default(),
     });
     let (copies, attempt) = (&site.worker.copies, site.farm.attempt(5));
     let published = format!("{:?}", copies.publish(&attempt, &stage.store, &copy).await);

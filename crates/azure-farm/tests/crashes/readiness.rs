@@ -406,6 +406,7 @@ async fn nothing_is_uploaded_without_the_role_or_the_quota_for_a_boot_test() {
         timeout: "10m".parse().expect("a duration"),
         checks: Vec::new(),
         allow_failed_units: Vec::new(),
+        setup: Default::default(),
     });
     let quota = json!({"region": REGION, "name": "standardDSv5Family", "limit": 1});
     site.farm.bench.tell("quota", &quota);

@@ -9,7 +9,7 @@ use crate::key::{OperationCode, field_code, key_description, key_name, value_cod
 
 pub const MAP_OPTIONS: &str =
     "what schema extend order nullable one_of hint if_text check stores wraps";
-const VARIANT_OPTIONS: &str = "format name extend read print visit";
+const VARIANT_OPTIONS: &str = "format name extend read print visit skip";
 
 pub fn derive(input: &DeriveInput) -> Result<TokenStream> {
     let name = &input.ident;
@@ -163,7 +163,7 @@ fn record(
 /// The list of keys and their readers come from the same variants, so they cannot disagree.
 fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode, TokenStream)> {
     let mut arms = OperationCode::default();
-    let (mut keys, mut names) = (Vec::new(), Vec::new());
+    let (mut keys, mut key_arms) = (Vec::new(), quote!());
     let order = options.value_or("order", "").to_string();
     let mut variants: Vec<_> = data.variants.iter().collect();
     variants.sort_by_key(|variant| {
@@ -177,6 +177,13 @@ fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode,
         let name = &variant.ident;
         let options = AttributeOptions::parse(&variant.attrs, "key", VARIANT_OPTIONS)?;
         let key = key_name(name, &options);
+        key_arms.extend(quote!(Self::#name { .. } => #key,));
+        if options.has("skip") {
+            arms.print
+                .extend(quote!(Self::#name { .. } => crate::format::JsonValue::Null,));
+            arms.visit.extend(quote!(Self::#name { .. } => {}));
+            continue;
+        }
         let text = key_description(name, &variant.attrs)?;
         let (
             pattern,
@@ -201,7 +208,6 @@ fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode,
             visit: quote!(#pattern => #visit,),
         });
         keys.push(key);
-        names.push(name);
     }
     let OperationCode {
         read,
@@ -229,7 +235,7 @@ fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode,
 
         /// Returns the key that selects this variant in a file.
         pub const fn key(&self) -> &'static str {
-            match self { #(Self::#names { .. } => #keys,)* }
+            match self { #key_arms }
         }
     };
     Ok((code, methods))

@@ -12,6 +12,7 @@ use crate::feature::Feature;
 use crate::fleet::{DeployImage, VersionRef};
 use crate::ids::RunId;
 use crate::names::{ChannelName, ImageName, RegionName, RepositoryName, TeamName, WorkerName};
+use crate::pipeline::AppSpec;
 use crate::principal::same_user;
 use crate::task::{RunOrigin, TaskKind};
 use crate::time::Timestamp;
@@ -83,6 +84,16 @@ pub struct ImageVersion {
     /// Its full replica on Azure, if it was numbered before that existed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaState>,
+    /// The services and commands that its pipeline declared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Box<AppSpec>>,
+}
+
+impl Ledger {
+    /// A version's `app`; `None` if it has none or does not exist.
+    pub fn app_of(&self, version: &VersionRef) -> Option<&AppSpec> {
+        self.versions.get(version)?.app.as_deref()
+    }
 }
 
 /// Where a version came from, and where its run published it.
@@ -139,6 +150,7 @@ impl ImageVersion {
             disk: self.image.disk,
             run: Some(self.run),
             route: None,
+            app: self.app.clone(),
         }
     }
 }
@@ -152,11 +164,9 @@ pub(super) fn publish(
     image: BakedImage,
     replica: Option<ReplicaState>,
 ) -> Result<VersionRef, CommandRejection> {
-    let publish = &run
-        .pipeline
-        .as_ref()
-        .expect("a run that publishes has a pipeline")
-        .publish;
+    let pipeline = run.pipeline.as_ref();
+    let pipeline = pipeline.expect("a run that publishes has a pipeline");
+    let publish = &pipeline.publish;
     let record = ledger.images.get(&publish.image).cloned();
     let mut record = record.unwrap_or_else(|| ImageRecord {
         name: publish.image.clone(),
@@ -221,6 +231,7 @@ pub(super) fn publish(
         made_by,
         published: None,
         replica,
+        app: pipeline.app.clone(),
     };
     if ledger.has(Feature::FleetPolicies) {
         added.published = Some(VersionPublication {

@@ -97,6 +97,9 @@ impl Ledger {
             (TaskKind::Batch(order), _) => {
                 if let BatchAction::Deploy(version) = &order.action {
                     add(&version.image);
+                    if let Some(app) = self.app_of(version) {
+                        add(app);
+                    }
                 }
                 let fleet = self.fleets.get(&order.fleet);
                 let of_fleet = fleet.map(|fleet| self.fleet_features(fleet));
@@ -135,6 +138,9 @@ impl Ledger {
         let target = fleet.target.as_ref().map(|target| &target.version);
         for version in fleet.good.iter().chain(target) {
             version.image.add_features(&mut features);
+            if let Some(app) = self.app_of(version) {
+                app.add_features(&mut features);
+            }
         }
         if let Some(rollout) = fleet.active.and_then(|id| self.rollouts.get(&id)) {
             rollout.to.image.add_features(&mut features);

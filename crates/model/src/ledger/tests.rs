@@ -142,6 +142,7 @@ fn pipeline() -> Pipeline {
         },
         priority: None,
         concurrency: None,
+        app: None,
         rollout: vec![crate::pipeline::RolloutSpec {
             fleet: name("web-prod"),
             strategy: RolloutStrategy {
@@ -210,6 +211,7 @@ fn fleet(count: u32) -> resource::FleetSpec {
         drift: Default::default(),
         azure: None,
         workers: None,
+        local: None,
         rollout: None,
     }
 }

@@ -5,11 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::app::check_app_system;
 use super::azure::check_pipeline_options;
 use super::rollout::check_parallel;
+use super::test_settings::check_test_setups;
 use super::{
-    BakeSpec, PipelineTrigger, Priority, RolloutSpec, TestSpec, check_base_trigger, inputs,
-    read_test,
+    AppSpec, BakeSpec, PipelineTrigger, Priority, RolloutSpec, TestSpec, check_base_trigger,
+    inputs, read_test,
 };
 use crate::azure::{GalleryOptions, is_unset};
 use crate::document::expression::{self, InputUse};
@@ -27,7 +29,11 @@ const INPUTS_MAX: usize = 64;
     what = "a pipeline",
     check = check_pipeline_options(bake, publish),
     check = check_base_trigger(triggers, bake, publish),
+    order = "apiVersion name team inputs triggers bake app",
     check = check_parallel(rollout),
+    check = check_app_system(bake, app),
+    check = check_test_setups(app, test),
+    hint("services commands needs", "it belongs inside `app:`"),
     hint(
         "on trigger true",
         "the key is `triggers`: tools of YAML 1.1 read `on` as the truth value true"
@@ -74,6 +80,10 @@ pub struct Pipeline {
     /// Limits how many runs are active at once. Default: no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub concurrency: Option<ConcurrencySpec>,
+    /// The services and commands of the image, and the settings that they need.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::AppServices)]
+    pub app: Option<Box<AppSpec>>,
 }
 
 impl Pipeline {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{RequestOptions, is_default};
+use super::{RequestOptions, TestSetup, is_default};
 use crate::format::*;
 use crate::names::{ChannelName, ImageName};
 use crate::units::{TimeSpan, parse_bool};
@@ -140,6 +140,11 @@ pub struct BootTest {
     #[key(ListOf(TextRule::Unit))]
     #[since(Feature::StrictImages)]
     pub allow_failed_units: Vec<String>,
+    /// What the test gives the image's application.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(flatten)]
+    #[since(Feature::AppServices)]
+    pub setup: TestSetup,
 }
 
 /// Where a test boots the image.

@@ -16,7 +16,7 @@ pub use run::*;
 use serde::{Deserialize, Serialize};
 pub use systemd::*;
 
-use super::{is_default, rules};
+use super::{AppSpec, is_default, rules};
 use crate::document::YamlKey;
 use crate::format::*;
 use crate::names::SecretName;
@@ -223,6 +223,10 @@ pub enum StepAction {
     Systemd(SystemdStep),
     /// Runs an Ansible playbook against the image. The image needs neither Ansible nor Python.
     Ansible(Box<AnsibleStep>),
+    /// Installs the guest daemon and the units of the pipeline's `app`. Only the source task adds it.
+    #[key(skip)]
+    #[since(Feature::AppServices)]
+    App(Box<AppSpec>),
 }
 
 impl StepAction {
@@ -282,6 +286,12 @@ impl fmt::Display for StepAction {
                 Ok(())
             }
             Self::Ansible(ansible) => write!(f, "ansible {}", ansible.playbook),
+            Self::App(app) => {
+                f.write_str("app: guest daemon")?;
+                app.services
+                    .keys()
+                    .try_for_each(|name| write!(f, ", {name}"))
+            }
         }
     }
 }

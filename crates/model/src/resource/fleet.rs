@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::azure::check_fleet_options;
+use super::local::read_local;
 use super::policy::check_preceding_fleet;
 use super::*;
 use crate::document::YamlValue;
@@ -67,9 +68,9 @@ pub struct FleetSpec {
         extend = json!({ "minItems": 1, "maxItems": SETS_MAX }),
     )]
     pub sets: Vec<ScaleSet>,
-    /// IP address and port of the load balancer. The local provider accepts only loopback
-    /// addresses. On Azure, this is the address of your load balancer.
-    #[key(read = read_listen(provider), print = print_listen, schema = of_type("string"))]
+    /// IP address and port of the load balancer. The local cloud accepts loopback addresses and
+    /// those in its `permit.listen`. On Azure, this is the address of your load balancer.
+    #[key(read = read_listen, print = print_listen, schema = of_type("string"))]
     pub listen: SocketAddr,
     /// Service that each instance provides.
     pub serve: ServeSpec,
@@ -100,6 +101,11 @@ pub struct FleetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::FleetPolicies)]
     pub rollout: Option<Box<FleetPolicy>>,
+    /// Settings of the instances on the local cloud. Only for `provider: local`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(read = read_local(provider))]
+    #[since(Feature::LocalOptions)]
+    pub local: Option<Box<LocalInstances>>,
 }
 
 const NO_LOCAL_LOGS: &str =
@@ -148,11 +154,7 @@ pub enum DriftPolicy {
     Report,
 }
 
-fn read_listen(
-    reader: &mut DocumentReader,
-    node: &YamlNode,
-    provider: Option<ProviderKind>,
-) -> Option<SocketAddr> {
+fn read_listen(reader: &mut DocumentReader, node: &YamlNode) -> Option<SocketAddr> {
     let text = reader.fixed(node, "an address")?;
     let text = text.replacen("localhost:", "127.0.0.1:", 1);
     let Ok(address) = text.parse::<SocketAddr>() else {
@@ -165,20 +167,6 @@ fn read_listen(
         );
         return None;
     };
-    if !address.ip().is_loopback() && provider != Some(ProviderKind::Azure) {
-        // The local provider is for evaluation, and its load balancer has no TLS.
-        let message = format!(
-            "the local provider listens on loopback only, not on {}",
-            address.ip()
-        );
-        reader.error_hint(
-            DiagnosticCode::Address,
-            node.place,
-            message,
-            format!("write 127.0.0.1:{}", address.port()),
-        );
-        return None;
-    }
     Some(address)
 }
 

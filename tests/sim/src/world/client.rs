@@ -215,6 +215,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             })
         }),
         workers: None,
+        local: None,
         rollout: None,
     })
 }

@@ -135,6 +135,7 @@ impl Town<'_> {
                 disk: self.farm.stage.image.disk,
                 run: Some(RunId(Seq::from_u64(number.into()))),
                 route,
+                app: None,
             }),
             gates: Vec::new(),
             healthy_deadline: Duration::from_secs(600),

@@ -1,0 +1,363 @@
+//! `app`: the services and commands of an image, and the settings that they need.
+//!
+//! The source task turns the key into the bake's last step ([`expand_app`]), which installs the
+//! guest daemon and the units. Each version records its `app`, so that a plan can check a fleet
+//! against it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{BakeSpec, BakeStep, BaseImage, OsFamily, Pipeline, StepAction, TestSpec, is_default};
+use crate::document::YamlKey;
+use crate::format::*;
+use crate::units::TimeSpan;
+
+/// The user that runs services and commands, unless the pipeline names another.
+pub const APP_USER: &str = "app";
+/// The default time that a service gets to stop.
+pub const STOP_TIMEOUT: TimeSpan = TimeSpan::from_secs(30);
+/// The default timeout of a command.
+pub const APP_COMMAND_TIMEOUT: TimeSpan = TimeSpan::from_secs(10 * 60);
+/// The longest stop timeout.
+pub const STOP_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
+const COMMAND_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
+/// The maximum number of services, and of commands.
+const ENTRIES_MAX: usize = 64;
+const NEEDS_MAX: usize = 256;
+const SETTING_NAME_MAX: usize = 128;
+/// Linux's limit for a user's name.
+const USER_NAME_MAX: usize = 32;
+/// The prefix of the variables that Oast sets.
+const OWN_VARIABLES: &str = "OAST_";
+
+/// The application in an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(
+    what = "`app`",
+    schema = "App",
+    extend = json!({ "minProperties": 1 }),
+    check = check_app,
+    hint("command unit stopTimeout", "it belongs to a service: `services: { web: { command: ... } }`"),
+    hint("env files settings", "values belong to each fleet's `settings`; list their names in `needs`"),
+    hint("hooks jobs", "a fleet's `hooks` and `jobs` run the entries of `commands`"),
+    hint("port ports health", "a fleet's `serve` and `health` name the ports"),
+)]
+pub struct AppSpec {
+    /// Working directory of the services and commands. Default: `/`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(TextRule::Target)]
+    #[since(Feature::AppServices)]
+    pub workdir: Option<String>,
+    /// User that runs the services and commands. It is created if the image lacks it. Default:
+    /// `app`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(FixedText(read_user))]
+    #[since(Feature::AppServices)]
+    pub user: Option<String>,
+    /// Names of the variables and files that a fleet's `settings` must have. A rollout to a fleet
+    /// that lacks one is refused.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(FixedText(read_need)).at_most(NEEDS_MAX, "`needs` has at most $MAX names"))]
+    #[since(Feature::AppServices)]
+    pub needs: Vec<String>,
+    /// Long-running processes by name. They start when the fleet's settings have arrived, and
+    /// restart when they exit.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[key(TableOf("`services`", AppService::FORMAT, check_entry_name))]
+    #[since(Feature::AppServices)]
+    pub services: BTreeMap<String, AppService>,
+    /// Commands by name, for a fleet's hooks and jobs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[key(TableOf("`commands`", AppCommand::FORMAT, check_entry_name))]
+    #[since(Feature::AppServices)]
+    pub commands: BTreeMap<String, AppCommand>,
+}
+
+impl AppSpec {
+    /// The user that runs the services and commands.
+    pub fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or(APP_USER)
+    }
+
+    /// The working directory of the services and commands.
+    pub fn workdir(&self) -> &str {
+        self.workdir.as_deref().unwrap_or("/")
+    }
+
+    /// The longest stop timeout of the services.
+    pub fn stop_timeout(&self) -> TimeSpan {
+        let timeouts = self.services.values().map(|service| service.stop_timeout);
+        timeouts.max().unwrap_or(NO_TIME)
+    }
+
+    /// Whether the image gets the guest daemon. Without it, `app` only lists `needs`.
+    pub fn has_daemon(&self) -> bool {
+        !self.services.is_empty() || !self.commands.is_empty()
+    }
+}
+
+/// A long-running process. Set either `command` or `unit`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(
+    what = "a service",
+    schema = "AppService",
+    check = check_service(command, unit),
+    if_text(DiagnosticCode::WrongType, "a service is a map of keys and values", "write `{ command: $TEXT }`"),
+    hint("workdir user", "it belongs to `app`, beside `services`"),
+    hint("env environment", "variables belong to each fleet's `settings.env`"),
+    hint("restart", "a service always restarts; a process that ends belongs into `commands`"),
+    hint("port ports", "a fleet's `serve` names the port"),
+)]
+pub struct AppService {
+    /// Shell command that runs the service in the foreground.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(TextRule::Command)]
+    #[since(Feature::AppServices)]
+    pub command: Option<String>,
+    /// A service unit of the image, such as `php8.2-fpm.service`. It keeps its own user and working
+    /// directory, and waits for the fleet's settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(FixedText(read_unit))]
+    #[since(Feature::AppServices)]
+    pub unit: Option<String>,
+    /// Time between the request to stop and `SIGKILL`.
+    #[key(DurationIn("a stop timeout", ONE_SECOND, STOP_TIMEOUT_MAX), default = STOP_TIMEOUT)]
+    #[since(Feature::AppServices)]
+    pub stop_timeout: TimeSpan,
+}
+
+impl AppService {
+    /// A service that runs a command, with the default stop timeout.
+    pub fn of_command(command: &str) -> AppService {
+        AppService {
+            command: Some(command.to_owned()),
+            unit: None,
+            stop_timeout: STOP_TIMEOUT,
+        }
+    }
+}
+
+/// A command that ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(
+    what = "a command",
+    schema = "AppCommand",
+    if_text(
+        DiagnosticCode::WrongType,
+        "a command is a map of keys and values",
+        "write `{ command: $TEXT }`"
+    ),
+    hint("cron schedule", "a fleet's `jobs` schedule a command"),
+    hint("workdir user", "it belongs to `app`, beside `commands`"),
+    hint("env environment", "variables belong to each fleet's `settings.env`")
+)]
+pub struct AppCommand {
+    /// Shell command. It succeeds if it exits with 0.
+    #[key(TextRule::Command)]
+    #[since(Feature::AppServices)]
+    pub command: String,
+    /// Maximum duration of the command.
+    #[key(
+        DurationIn("a command's timeout", ONE_SECOND, COMMAND_TIMEOUT_MAX),
+        default = APP_COMMAND_TIMEOUT,
+    )]
+    #[since(Feature::AppServices)]
+    pub timeout: TimeSpan,
+    /// Whether earlier versions stop working once this has run as a hook. A rollout then pauses
+    /// instead of rolling back.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(omit)]
+    #[since(Feature::AppServices)]
+    pub irreversible: bool,
+}
+
+impl AppCommand {
+    /// A command with the default timeout.
+    pub fn new(command: &str) -> AppCommand {
+        AppCommand {
+            command: command.to_owned(),
+            timeout: APP_COMMAND_TIMEOUT,
+            irreversible: false,
+        }
+    }
+}
+
+/// Appends the step that installs the guest daemon and the units, and hands `app` to the boot
+/// tests. The step is the last one, so that another version of Oast changes no other layer.
+pub fn expand_app(pipeline: &mut Pipeline) {
+    if let Some(app) = pipeline.app.as_ref().filter(|app| app.has_daemon()) {
+        let step = BakeStep::new(StepAction::App(app.clone()));
+        pipeline.bake.steps.push(step);
+        for test in &mut pipeline.test {
+            if let TestSpec::Boot(test) = test {
+                test.setup.app = Some(app.clone());
+            }
+        }
+    }
+}
+
+fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    let text = reader.fixed(node, "a user")?;
+    let starts_well = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    if starts_well && text.len() <= USER_NAME_MAX && text.bytes().all(is_plain) {
+        return Some(text.to_owned());
+    }
+    let message = format!("`{}` is not a user's name", shorten(text));
+    let hint = "write a name such as `www-data`, without a group or number";
+    reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
+    None
+}
+
+/// Whether a text can name a variable or a file of a fleet's settings.
+pub(super) fn is_setting_name(text: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..=SETTING_NAME_MAX).contains(&text.len())
+        && !text.starts_with('.')
+        && text.bytes().all(is_plain)
+}
+
+fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    let text = reader.fixed(node, "a setting's name")?;
+    // What follows `=` may be a secret, so it is not repeated.
+    let name = shorten(text.split('=').next().unwrap_or_default());
+    let (message, hint) = if text.contains('=') {
+        (
+            format!("`needs` gives `{name}` a value"),
+            "write only the name; the value belongs to each fleet's `settings`",
+        )
+    } else if !is_setting_name(text) {
+        (
+            format!("`{name}` is not the name of a variable or file"),
+            "use letters, digits, `_`, `-` and `.`, such as DATABASE_URL",
+        )
+    } else if text.starts_with(OWN_VARIABLES) {
+        (
+            format!("`{name}` is not a setting: names that begin with `OAST_` are reserved"),
+            "remove it; every service receives OAST_FLEET, OAST_VERSION and OAST_COMMIT",
+        )
+    } else if reader.is_repeated(text) {
+        (format!("`{name}` is named twice"), "remove one")
+    } else {
+        return Some(text.to_owned());
+    };
+    reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
+    None
+}
+
+/// Reads a service unit's name, and adds `.service` to a name without a type.
+fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    const OTHER_TYPES: [&str; 5] = [".socket", ".timer", ".target", ".mount", ".path"];
+    let text = reader.fixed(node, "a unit")?;
+    let stem = text.strip_suffix(".service").unwrap_or(text);
+    let unit = format!("{stem}.service");
+    let problem = if OTHER_TYPES.iter().any(|kind| text.ends_with(kind)) {
+        Some("is not a service: name the `.service` unit that it starts".to_owned())
+    } else if stem.is_empty() || stem.ends_with('@') || stem.starts_with(['-', '.', '@']) {
+        Some("is not a unit that can start, such as nginx.service or queue@1.service".to_owned())
+    } else if stem.starts_with("oast-") {
+        Some("begins with `oast-`, which is reserved for generated units".to_owned())
+    } else {
+        TextRule::Unit.validate(&unit).err()
+    };
+    let Some(problem) = problem else {
+        return Some(unit);
+    };
+    let message = format!("`{}` {problem}", shorten(text));
+    reader.error(DiagnosticCode::Text, node.place, message);
+    None
+}
+
+fn check_entry_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
+    if let Err(error) = crate::names::check(&key.text) {
+        let name = shorten(&key.text);
+        let message = format!("`{name}` cannot name a service or command: {error}");
+        reader.error(DiagnosticCode::Name, key.place, message);
+    }
+}
+
+fn check_service(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    command: &Option<String>,
+    unit: &Option<String>,
+) {
+    let hint = "write `command` to generate a unit, or `unit` to use one of the image";
+    match (command, unit) {
+        (Some(_), Some(_)) => {
+            let message = "a service has both `command` and `unit`";
+            let place = node.place_of("unit");
+            reader.error_hint(DiagnosticCode::SeveralChoices, place, message, hint);
+        }
+        (None, None) => {
+            let message = "a service needs `command` or `unit`";
+            reader.error_hint(DiagnosticCode::NoChoice, node.place, message, hint);
+        }
+        _ => {}
+    }
+}
+
+fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
+    for (key, count) in [
+        ("services", app.services.len()),
+        ("commands", app.commands.len()),
+    ] {
+        if count > ENTRIES_MAX {
+            let message = format!("`{key}` has at most {ENTRIES_MAX} entries, found {count}");
+            reader.error(DiagnosticCode::OutOfRange, node.place_of(key), message);
+        }
+    }
+    let mut owners = BTreeMap::new();
+    for (name, service) in &app.services {
+        if let Some(unit) = &service.unit
+            && let Some(other) = owners.insert(unit, name)
+        {
+            let message = format!("the services `{other}` and `{name}` are both `{unit}`");
+            let place = node.place_of("services");
+            reader.error_hint(DiagnosticCode::Contradiction, place, message, "remove one");
+        }
+    }
+}
+
+/// Checks `app` against the image's operating system.
+pub(super) fn check_app_system(
+    reader: &mut DocumentReader,
+    pipeline: &YamlNode,
+    bake: &BakeSpec,
+    app: &Option<Box<AppSpec>>,
+) {
+    let (Some(app), Some(node)) = (app, pipeline.get("app")) else {
+        return;
+    };
+    let os = match &bake.from {
+        BaseImage::Azure(image) => Some(image.os),
+        // The system of these bases is known only when the bake starts.
+        BaseImage::Image { .. } | BaseImage::Template => None,
+        _ => Some(OsFamily::Linux),
+    };
+    let lists_only_needs = app.workdir.is_none() && app.user.is_none() && !app.needs.is_empty();
+    if os == Some(OsFamily::Windows) {
+        for key in ["workdir", "user", "services", "commands"] {
+            if node.get(key).is_some() {
+                let message = format!(
+                    "Windows images cannot have `app.{key}`: they have no guest daemon, and so no supervised services, hooks, jobs, logs or exec"
+                );
+                let hint = "keep only `app.needs`, and install a Windows service in a `run` step; it reads its settings from the VM's user data";
+                reader.error_hint(
+                    DiagnosticCode::Contradiction,
+                    node.place_of(key),
+                    message,
+                    hint,
+                );
+            }
+        }
+    } else if !app.has_daemon() && (os.is_some() || !lists_only_needs) {
+        let message = "`app` has neither services nor commands, so nothing receives the settings";
+        let hint = "write `services: { web: { command: ... } }`, or `{ unit: NAME }` for a unit of the image";
+        reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
+    }
+}
+
+#[cfg(test)]
+mod tests;

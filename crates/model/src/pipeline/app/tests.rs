@@ -1,0 +1,145 @@
+use super::*;
+use crate::document::CheckedDocument;
+use crate::pipeline::{file, parse};
+
+const LINUX: &str = "debian-13";
+const WINDOWS: &str = "{ azure: { publisher: a, offer: b, sku: c, os: windows } }";
+const APP: &str = "app:
+  workdir: /srv/till
+  needs: [DB_URL, tls.key]
+  services:
+    web: { command: exec till serve }
+    mail: { unit: php8.2-fpm, stopTimeout: 2m }
+  commands:
+    migrate: { command: till migrate, irreversible: true }
+";
+
+fn parsed(from: &str, keys: &str) -> CheckedDocument<Pipeline> {
+    let text = format!(
+        "apiVersion: oast/v1\nname: till\nteam: shop\nbake: {{ from: {from} }}\n\
+         publish: {{ image: till, channel: stable }}\n{keys}\n"
+    );
+    parse("oast.yaml", &text)
+}
+
+fn assert_rejected(from: &str, keys: &str, expected: &str) {
+    let checked = parsed(from, keys);
+    let messages: Vec<&str> = checked.problems.iter().map(|p| &*p.message).collect();
+    assert!(checked.value.is_none(), "{keys}");
+    let is_named = messages.iter().any(|message| message.contains(expected));
+    assert!(is_named, "{keys}: {messages:?}");
+}
+
+#[test]
+fn an_app_has_defaults_needs_version_four_and_is_printed_as_it_was_read() {
+    let pipeline = parsed(LINUX, APP).into_result().expect("valid");
+    let app = pipeline.app.as_deref().expect("an app");
+    assert_eq!((app.user(), app.workdir()), ("app", "/srv/till"));
+    assert_eq!(app.services["web"].stop_timeout, STOP_TIMEOUT);
+    let unit = app.services["mail"].unit.as_deref();
+    assert_eq!(unit, Some("php8.2-fpm.service"));
+    assert_eq!(app.stop_timeout(), TimeSpan::from_secs(120));
+    assert_eq!(app.commands["migrate"].timeout, APP_COMMAND_TIMEOUT);
+    assert_eq!(pipeline.since(), 4);
+    let again = parse("oast.yaml", &file::to_yaml(&pipeline));
+    assert_eq!(again.value, Some(pipeline));
+}
+
+#[test]
+fn the_step_of_an_app_is_the_last_and_cannot_be_written() {
+    let mut pipeline = parsed("debian-13, steps: [{ run: id }]", APP)
+        .value
+        .expect("valid");
+    expand_app(&mut pipeline);
+    let last = &pipeline.bake.steps[1];
+    assert_eq!(last.action.key(), "app");
+    assert_eq!(last.title(), "app: guest daemon, mail, web");
+    assert!(pipeline.bake.features().contains(Feature::AppServices));
+    let written = "debian-13, steps: [{ app: { needs: [A] } }]";
+    assert_rejected(written, "", "has no key `app`");
+}
+
+#[test]
+fn mistakes_in_an_app_are_named() {
+    let web = "services: { web: { command: id } }";
+    for (keys, expected) in [
+        ("needs: [A]".to_owned(), "neither services nor commands"),
+        (
+            "services: { web: {} }".to_owned(),
+            "needs `command` or `unit`",
+        ),
+        ("services: { web: id }".to_owned(), "a service is a map"),
+        (
+            "services: { Web: { command: id } }".to_owned(),
+            "cannot name",
+        ),
+        (
+            "services: { a: { command: id, unit: a } }".to_owned(),
+            "both",
+        ),
+        (
+            "services: { a: { unit: a.timer } }".to_owned(),
+            "not a service",
+        ),
+        (
+            "services: { a: { unit: a@.service } }".to_owned(),
+            "can start",
+        ),
+        (
+            "services: { a: { unit: oast-guest } }".to_owned(),
+            "reserved",
+        ),
+        (
+            "services: { a: { unit: x }, b: { unit: x.service } }".to_owned(),
+            "are both",
+        ),
+        (
+            "services: { a: { unit: x, stopTimeout: 2h } }".to_owned(),
+            "stop timeout",
+        ),
+        (format!("{web}, user: 'www:www'"), "not a user's name"),
+        (format!("{web}, workdir: srv"), "not absolute"),
+        (format!("{web}, needs: [A, A]"), "named twice"),
+        (format!("{web}, needs: [A=hunter2]"), "gives `A` a value"),
+        (format!("{web}, needs: [OAST_FLEET]"), "reserved"),
+        (format!("{web}, needs: [a/b]"), "not the name"),
+    ] {
+        assert_rejected(LINUX, &format!("app: {{ {keys} }}"), expected);
+    }
+}
+
+#[test]
+fn windows_has_needs_but_no_daemon() {
+    assert_rejected(WINDOWS, APP, "Windows images cannot have `app.services`");
+    assert_rejected(WINDOWS, APP, "Windows images cannot have `app.commands`");
+    let mut pipeline = parsed(WINDOWS, "app: { needs: [A] }").value.expect("valid");
+    expand_app(&mut pipeline);
+    assert!(pipeline.bake.steps.is_empty());
+}
+
+#[test]
+fn a_boot_test_is_checked_against_the_app() {
+    let test = |keys: &str| format!("{APP}test: [{{ boot: {{ {keys} }} }}]");
+    let whole = "settings: { env: { DB_URL: 0300 }, files: { tls.key: '' } }, before: [migrate], steps: [{ packages: [redis] }]";
+    let pipeline = parsed(LINUX, &test(whole)).into_result().expect("valid");
+    let [TestSpec::Boot(boot)] = pipeline.test.as_slice() else {
+        panic!("{:?}", pipeline.test);
+    };
+    assert_eq!(boot.setup.settings.env["DB_URL"], "0300");
+    assert!(parsed(LINUX, &test("timeout: 1m")).problems.is_empty());
+    for (keys, expected) in [
+        ("settings: { env: { DB_URL: a } }", "lists tls.key"),
+        (
+            "settings: { env: { DB_URL: { secret: db } } }",
+            "no secrets",
+        ),
+        ("settings: { files: { ../a: b } }", "not a file's name"),
+        ("before: [migrat]", "has no `migrat`"),
+        ("in: vm, steps: [{ run: id }]", "cannot have `steps`"),
+        ("steps: [{ copy: { from: a, to: /a } }]", "a test's step is"),
+    ] {
+        assert_rejected(LINUX, &test(keys), expected);
+    }
+    let alone = "test: [{ boot: { settings: { env: { A: b } } } }]";
+    assert_rejected(LINUX, alone, "needs the services or commands");
+}
