@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use oast_guest_protocol::HEALTH_PORT;
 use oast_http::ProbeOptions;
 use oast_model::azure::route::CopyRoute;
 use oast_model::fleet::{
@@ -14,7 +15,7 @@ use oast_model::fleet::{
 };
 use oast_model::names::{ImageName, InstanceName, NAME_MAX, RegionName};
 use oast_model::pipeline::RequestOptions;
-use oast_model::resource::{FleetSpec, OrchestrationMode, ScaleSet};
+use oast_model::resource::{FleetSpec, HealthProbe, OrchestrationMode, ScaleSet};
 
 use crate::provider::{
     FleetObservation, HealthCheck, ImageRef, InstanceObservation, ProviderHealth,
@@ -65,15 +66,25 @@ pub fn place(fleet: &FleetSpec, name: &InstanceName) -> Option<InstanceLocation>
 /// known to be good.
 pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> SetSpec {
     let health = &fleet.health;
+    let service_port = fleet.instance_port().unwrap_or(HEALTH_PORT);
+    let (port, path, status, options) = match fleet.probe() {
+        HealthProbe::Http(http) => {
+            let options = probe_options(&http.options);
+            (service_port, http.path.as_str(), http.status, options)
+        }
+        HealthProbe::Tcp(port) => (port, "", 200, ProbeOptions::default()),
+        HealthProbe::Daemon => (HEALTH_PORT, "/healthz", 200, ProbeOptions::default()),
+    };
     SetSpec {
         name: cloud_set(fleet, set),
         fleet: fleet.name.to_string(),
         listen: fleet.listen,
-        service_port: fleet.serve.port,
+        service_port,
         health: HealthCheck {
-            path: health.http.path.clone(),
-            status: health.http.status,
-            options: probe_options(&health.http.options),
+            port: (port != service_port).then_some(port),
+            path: path.to_owned(),
+            status,
+            options,
             interval: health.interval.duration(),
             timeout: health.timeout.duration(),
             healthy_after: health.healthy_after,
@@ -185,6 +196,7 @@ fn view(name: InstanceName, seen: &InstanceObservation) -> InstanceView {
         zone: seen.zone.clone(),
         protected: seen.protected.clone(),
         logs: seen.logs.clone(),
+        guest: None,
     }
 }
 

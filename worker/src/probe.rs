@@ -94,13 +94,18 @@ async fn evaluate_http(
     let Some(direct) = subject.direct else {
         return (GateOutcome::Unknown, "it has no address yet".to_owned());
     };
-    let served = subject.fleet.serve.port;
+    let Some(served) = subject.fleet.instance_port() else {
+        return (GateOutcome::Unknown, "its fleet serves no port".to_owned());
+    };
     if let Some(port) = check.port.filter(|port| *port != served) {
         let why =
             format!("port {port} of an instance cannot be reached, only the served port {served}");
         return (GateOutcome::Unknown, why);
     }
-    let options = probe_options(&check.options.or(&subject.fleet.health.http.options));
+    let options = match &subject.fleet.health.http {
+        Some(health) => probe_options(&check.options.or(&health.options)),
+        None => probe_options(&check.options),
+    };
     let probe = InstanceProbe {
         port: served,
         path: &check.path,
@@ -220,7 +225,7 @@ mod tests {
     async fn a_gate_sends_the_host_of_the_fleets_health_check_unless_it_has_its_own() {
         let server = ScriptedServer::start(&[("200 OK", ""), ("400 No", "")]);
         let mut fleet = crate::fleet::tests::fleet(server.address, 80);
-        fleet.health.http.options.host = Some("shop.test".to_owned());
+        fleet.health.http.as_mut().unwrap().options.host = Some("shop.test".to_owned());
         let subject = ProbeSubject {
             name: "web-0".parse().unwrap(),
             direct: Some(server.address),

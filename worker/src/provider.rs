@@ -19,6 +19,8 @@ use oast_daemon::secret::Secret;
 use oast_http::ProbeOptions;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::{self, AzureInstances};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 
 pub mod conformance;
 pub mod local;
@@ -50,6 +52,8 @@ impl ImageRef {
 /// The settings of an instance's health check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthCheck {
+    /// The port to check, if it is not the set's `service_port`.
+    pub port: Option<u16>,
     /// Path of an HTTP GET; empty means that a TCP connection is enough.
     pub path: String,
     /// Expected status.
@@ -73,9 +77,9 @@ pub struct SetSpec {
     pub name: String,
     /// The fleet it belongs to.
     pub fleet: String,
-    /// Where clients reach it.
-    pub listen: SocketAddr,
-    /// TCP port on which an instance serves.
+    /// Where clients reach it; `None` if it has no load balancer.
+    pub listen: Option<SocketAddr>,
+    /// TCP port on which an instance serves, or else the port of its health check.
     pub service_port: u16,
     /// The health check.
     pub health: HealthCheck,
@@ -92,6 +96,23 @@ pub struct SetSpec {
     /// Azure settings for its instances.
     pub azure: Option<AzureInstances>,
 }
+
+/// Where an instance's guest daemon listens, if its image has one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DaemonEndpoint {
+    /// The address to connect to.
+    pub address: SocketAddr,
+    /// Identifies the machine, for [`FleetProvider::check_proof`].
+    pub machine: String,
+}
+
+/// A byte stream to a guest daemon.
+pub trait DaemonIo: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> DaemonIo for T {}
+
+/// A connection to a guest daemon, before TLS.
+pub type DaemonStream = Box<dyn DaemonIo>;
 
 /// An instance's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +176,8 @@ pub struct InstanceObservation {
     /// The cloud's message, if it rejected or failed a change after accepting the call, for a reason
     /// other than the image.
     pub rejection: Option<String>,
+    /// Where its guest daemon would listen. Present while the machine runs, whatever its health.
+    pub daemon: Option<DaemonEndpoint>,
 }
 
 impl InstanceObservation {
@@ -241,6 +264,8 @@ pub struct OperationTarget {
     /// User data for a new machine, with which a worker joins the farm. Clouds without a metadata
     /// service ignore it.
     pub given: Option<Secret<String>>,
+    /// The public identity document for a new machine, if its image has the guest daemon.
+    pub identity: Option<String>,
 }
 
 /// Why a call failed, classified by how the caller can react.
@@ -384,4 +409,42 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
 
     /// Prefetches an image before instances need it.
     async fn prefetch(&self, image: &ImageRef) -> Result<(), ProviderError>;
+
+    /// Connects to an instance's guest daemon. The caller limits the time, and trusts nothing on the
+    /// connection before [`FleetProvider::check_proof`].
+    async fn connect_daemon(
+        &self,
+        instance: &InstanceObservation,
+    ) -> Result<DaemonStream, ProviderError> {
+        let failed = |doing: String, reason: String| ProviderError {
+            kind: ErrorKind::Transient,
+            doing,
+            reason,
+        };
+        let Some(DaemonEndpoint { address, .. }) = instance.daemon else {
+            let reason = "the instance has no address".to_owned();
+            return Err(failed("connect".to_owned(), reason));
+        };
+        let connecting = TcpStream::connect(address).await;
+        let stream = connecting.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        match stream {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(err) => Err(failed(format!("connect to {address}"), err.to_string())),
+        }
+    }
+
+    /// Checks that `proof` comes from this instance and was made for `binding`, which identifies the
+    /// connection. [`ErrorKind::Denied`] means that it does not.
+    async fn check_proof(
+        &self,
+        _instance: &InstanceObservation,
+        _binding: &[u8],
+        _proof: &oast_guest_protocol::InstanceProof,
+    ) -> Result<(), ProviderError> {
+        Err(ProviderError {
+            kind: ErrorKind::Denied,
+            doing: "check the instance's proof".to_owned(),
+            reason: "the provider cannot identify its instances".to_owned(),
+        })
+    }
 }

@@ -302,7 +302,7 @@ impl Farm {
         Ok(SetSpec {
             name: "web".to_owned(),
             fleet: "prod".to_owned(),
-            listen: "127.0.0.1:0".parse()?,
+            listen: Some("127.0.0.1:0".parse()?),
             service_port: PORT,
             health: HealthCheck {
                 options: Default::default(),
@@ -312,6 +312,7 @@ impl Farm {
                 timeout: Duration::from_secs(1),
                 healthy_after: 2,
                 unhealthy_after: 2,
+                port: None,
             },
             drain_timeout: Duration::from_secs(5),
             model: None,
@@ -421,6 +422,7 @@ fn target(operation: &str, id: usize) -> OperationTarget {
         if_match: None,
         held: false,
         given: None,
+        identity: None,
     }
 }
 

@@ -96,7 +96,7 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                     health(fleet),
                     dash(&fleet.target),
                     rollout_state(fleet),
-                    fleet.listen.clone(),
+                    dash(&fleet.listen),
                     match &fleet.status {
                         Some(status) if status.level != "active" && !status.reason.is_empty() => {
                             status.reason.clone()

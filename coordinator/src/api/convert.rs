@@ -291,7 +291,11 @@ pub(super) fn fleet(
         name: fleet.spec.name.to_string(),
         team: fleet.spec.team.to_string(),
         provider: fleet.spec.provider.as_str().to_owned(),
-        listen: fleet.spec.listen.to_string(),
+        listen: fleet
+            .spec
+            .listen
+            .map(|at| at.to_string())
+            .unwrap_or_default(),
         seq: fleet.changed.as_u64(),
         generation: fleet.generation,
         total: fleet.total(),

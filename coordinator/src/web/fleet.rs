@@ -140,7 +140,7 @@ fn facts(fleet: &v1::Fleet) -> Markup {
                 }
             }
             @if !fleet.policy.is_empty() { dt { "Policy" } dd { (fleet.policy.join(" · ")) } }
-            dt { "Address" } dd { code { (fleet.listen) } }
+            @if !fleet.listen.is_empty() { dt { "Address" } dd { code { (fleet.listen) } } }
             dt { "Team" } dd { (fleet.team) }
         }
         @if let Some(frozen) = &fleet.frozen {

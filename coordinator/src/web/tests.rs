@@ -19,6 +19,7 @@ pub(crate) fn instance(number: u32, version: &str, healthy: bool) -> InstanceVie
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     }
 }
 

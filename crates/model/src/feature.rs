@@ -161,6 +161,10 @@ features! {
     4 => {
         /// Images, fleets, repositories and tokens of different teams can have the same name.
         TeamNames = "team-names",
+        /// Workers reach the guest daemons of instances with tickets that the leader signs.
+        InstanceAccess = "instance-access",
+        /// A fleet needs no HTTP: its health can be its services' state, a TCP check or a command.
+        ServiceHealth = "service-health",
         /// A run is stored as a list of stages.
         RunStages = "run-stages",
         /// A pipeline that an outdated worker rejects is read again by a current one.

@@ -1,5 +1,6 @@
 //! Observed fleet state: instances and their versions, as a provider reports them.
 
+mod guest;
 pub(crate) mod instances;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use crate::ids::{RolloutId, RunId};
 use crate::names::{ImageName, InstanceName, RegionName};
 use crate::pipeline::{HttpCheck, RolloutGate};
 use crate::resource;
+pub use guest::{GuestReport, ServiceCondition, ServiceReport};
 
 /// An image version by name and number, written `web:3`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -110,6 +112,9 @@ pub struct InstanceView {
     /// Where its logs are found, and whether they are collected.
     #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
     pub logs: InstanceLogs,
+    /// What its guest daemon reports; `None` if its version has none or the machine does not run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest: Option<GuestReport>,
 }
 
 impl InstanceView {
@@ -287,6 +292,9 @@ pub struct FleetWatch {
     /// The farm's id, which tells its scale sets from those of another farm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub farm: Option<String>,
+    /// The versions whose instances have a guest daemon.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub daemons: Vec<VersionRef>,
 }
 
 /// The gates to evaluate for a soaking batch.

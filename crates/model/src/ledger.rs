@@ -31,6 +31,7 @@ mod history;
 mod image;
 mod index;
 mod input_version;
+mod instance_access;
 mod join;
 mod keyring;
 mod lease;
@@ -95,6 +96,7 @@ pub use index::{
     TeamUsage,
 };
 pub use input_version::RecordedPush;
+pub use instance_access::{InstanceAuthority, TicketPurpose};
 pub use join::{
     JOIN_CHAIN_MAX, JOIN_MEMORY, JOIN_TOKENS_MAX, JOIN_TTL_MAX, JoinReceipt, JoinToken, JoinWorker,
 };

@@ -18,6 +18,7 @@ mod plan;
 mod quota;
 mod readiness;
 mod selection;
+mod services;
 #[cfg(test)]
 mod tests;
 mod unhealthy;

@@ -151,6 +151,7 @@ async fn changing(address: String, token: String) -> Result<()> {
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     };
     let mut seen = ObservedFleet {
         instances: (0..INSTANCES).map(view).collect(),

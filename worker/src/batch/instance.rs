@@ -168,6 +168,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .get(self.name.as_str())
                 .cloned()
                 .map(Secret::new),
+            identity: None,
         }
     }
 

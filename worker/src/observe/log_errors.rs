@@ -234,6 +234,7 @@ mod tests {
                 resource: Some(format!("{VMS}/web-{number}")),
                 agent: None,
             },
+            guest: None,
         };
         let instances: Vec<InstanceView> = (0..all).map(view).collect();
         let probe = GateProbe {

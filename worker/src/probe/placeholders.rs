@@ -144,6 +144,7 @@ mod tests {
             zone: None,
             protected: None,
             logs: Default::default(),
+            guest: None,
         };
         let views: Vec<InstanceView> = addresses.iter().enumerate().map(view).collect();
         InstanceSelection::of(&fleet, views.iter())

@@ -81,6 +81,7 @@ impl ConformanceSuite<'_> {
             if_match: None,
             held: false,
             given: None,
+            identity: None,
         }
     }
 

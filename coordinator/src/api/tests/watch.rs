@@ -82,6 +82,7 @@ async fn a_fleet_is_shown_again_when_an_observation_changes() {
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     };
     *member.eye.seen.lock().unwrap() = Some(ObservedFleet {
         instances: vec![instance],

@@ -337,6 +337,7 @@ impl LeaderReconciler {
                     probe: probe(view, fleet),
                     look: self.looks.number(name),
                     farm: view.farm().id.clone(),
+                    daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
                 });
             }
         }

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ApplyContext, CommandRejection, CommandReply, Ledger};
+use super::{ApplyContext, CommandRejection, CommandReply, InstanceAuthority, Ledger};
 use crate::principal::{AccessVerb, Principal};
 use crate::time::Timestamp;
 
@@ -34,6 +34,9 @@ pub struct Keyring {
     pub private_key: Option<Ciphertext>,
     /// Oldest first. None is ever removed, because its signatures must stay verifiable.
     pub public_keys: Vec<PublicKeyRecord>,
+    /// The key that signs tickets for instances. A rotation of the signing key leaves it alone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance_authority: Option<InstanceAuthority>,
 }
 
 /// A key that the farm signs or has signed with.
@@ -87,6 +90,7 @@ impl Ledger {
             encryption_key: None,
             private_key: None,
             public_keys: Vec::new(),
+            instance_authority: None,
         };
         self.keyring.get(&0).unwrap_or(&EMPTY)
     }

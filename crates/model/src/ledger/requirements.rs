@@ -135,6 +135,9 @@ impl Ledger {
         if self.may_run_fast_copy(fleet) {
             features.insert(Feature::FastCopies);
         }
+        if !self.daemon_versions(fleet, None).is_empty() {
+            features.insert(Feature::InstanceAccess);
+        }
         let target = fleet.target.as_ref().map(|target| &target.version);
         for version in fleet.good.iter().chain(target) {
             version.image.add_features(&mut features);

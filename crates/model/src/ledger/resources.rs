@@ -395,17 +395,28 @@ fn apply_fleet(
             && fleet.spec.provider == spec.provider
             && fleet.spec.listen == spec.listen
     });
-    if let Some((name, fleet)) = taken {
+    if let (Some((name, fleet)), Some(listen)) = (taken, spec.listen) {
         let holder = match ledger.has(Feature::TeamBoundaries) && fleet.spec.team != spec.team {
             true => "a fleet of another team".to_owned(),
             false => format!("fleet `{name}`"),
         };
         return Err(CommandRejection::Forbidden(format!(
-            "{holder} listens on {} already: choose another address",
-            spec.listen
+            "{holder} listens on {listen} already: choose another address"
         )));
     }
     ledger.check_policy(&spec)?;
+    // Repairs would apply the new check to the running version, which could never pass it.
+    let known = ledger.fleets.get(&spec.name);
+    let known = known.filter(|known| known.spec.team == spec.team);
+    if let Some(good) = known.and_then(|known| known.good.as_ref())
+        && spec.probe() == crate::resource::HealthProbe::Daemon
+        && !ledger.has_daemon(good)
+    {
+        return Err(CommandRejection::Forbidden(format!(
+            "fleet `{}` runs {good}, which has no `app`: keep `health.http` or `health.tcp` until it runs a version with `app`",
+            spec.name
+        )));
+    }
     let name = spec.name.clone();
     let revision = match ledger.fleets.get_mut(&name) {
         None => {

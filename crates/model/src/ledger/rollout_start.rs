@@ -535,6 +535,9 @@ impl Ledger {
                 fleet.spec.name
             ));
         }
+        if let Some(problem) = self.health_mismatch(&fleet.spec, version) {
+            return Some(problem);
+        }
         let wait = self.replica_wait(&fleet.spec, version);
         if wait.is_some_and(|wait| wait.is_lost) {
             return record.missing_replica();

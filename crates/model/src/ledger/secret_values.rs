@@ -131,6 +131,13 @@ pub enum SecretUpkeep {
         /// Absent if the vault is no longer configured.
         status: Option<VaultStatus>,
     },
+    /// Stores the first, a re-encrypted or a new key for tickets.
+    SetInstanceAuthority {
+        /// The key.
+        authority: super::InstanceAuthority,
+        /// The ciphertext that it replaces. Nothing changes if another member was faster.
+        previous: Option<Ciphertext>,
+    },
 }
 
 impl Ledger {
@@ -221,6 +228,10 @@ pub(super) fn maintain(
             }
             is_wanted
         }
+        SecretUpkeep::SetInstanceAuthority {
+            authority,
+            previous,
+        } => super::instance_access::set_authority(ledger, authority, previous)?,
         SecretUpkeep::Follow { team, name, origin } => follow(ledger, &(team, name), origin),
         SecretUpkeep::Withdraw { team, name } => secrets::remove(ledger, (team, name), true),
         SecretUpkeep::Report {

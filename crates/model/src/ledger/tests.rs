@@ -186,15 +186,17 @@ fn fleet(count: u32) -> resource::FleetSpec {
             count,
             reach: None,
         }],
-        listen: "127.0.0.1:8080".parse().expect("an address"),
-        serve: ServeSpec { port: 80 },
+        listen: Some("127.0.0.1:8080".parse().expect("an address")),
+        serve: Some(ServeSpec::on_port(80)),
         health: HealthSpec {
-            http: HealthHttp {
+            http: Some(HealthHttp {
                 port: 80,
                 path: "/".into(),
                 status: 200,
                 options: Default::default(),
-            },
+            }),
+            tcp: None,
+            command: None,
             interval: TimeSpan::from_millis(100),
             timeout: TimeSpan::from_secs(1),
             healthy_after: 1,
@@ -536,6 +538,7 @@ impl World {
                         zone: None,
                         protected: None,
                         logs: Default::default(),
+                        guest: None,
                     });
                     instances.push(BatchInstance {
                         name: instance,

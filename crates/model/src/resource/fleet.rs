@@ -5,27 +5,22 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::azure::check_fleet_options;
+use super::health::{check_health_port, check_listen_has_port};
 use super::local::read_local;
 use super::policy::check_preceding_fleet;
 use super::*;
 use crate::document::YamlValue;
 use crate::format::*;
 use crate::names::{ChannelName, FleetName, ImageName, RegionName, SetName, TeamName};
-use crate::pipeline::{RequestOptions, RolloutGate, is_default};
+use crate::pipeline::{AppSpec, RolloutGate, is_default};
 use crate::units::TimeSpan;
 
 /// The maximum number of scale sets in a fleet.
 const SETS_MAX: usize = 64;
 /// The maximum number of instances in a scale set, which is Azure's limit.
 const INSTANCES_MAX: u32 = 1_000;
-/// The shortest interval between health checks.
-const HEALTH_INTERVAL_MIN: TimeSpan = TimeSpan::from_millis(50);
-/// The longest interval between health checks.
-const HEALTH_INTERVAL_MAX: TimeSpan = TimeSpan::from_secs(5 * 60);
 /// The time after which an unhealthy instance is replaced, unless its fleet sets another.
 const REPLACE_AFTER: TimeSpan = TimeSpan::from_secs(5 * 60);
-/// The longest `replaceAfter`.
-const REPLACE_AFTER_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
 /// The longest time for which open connections can delay a replacement.
 const DRAIN_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
 /// The longest time for which an idle worker can be kept.
@@ -34,7 +29,6 @@ const IDLE_MAX: TimeSpan = TimeSpan::from_secs(7 * 24 * 60 * 60);
 /// Azure VM name, which identifies the worker.
 pub(crate) const WORKER_NAMES_MAX: usize = 38;
 const SET_NAME: NameFormat = NameFormat("a scale set's name");
-const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of answers", 1, 100);
 
 /// Scale sets of identical instances behind one address that follow one image channel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -47,6 +41,8 @@ const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of answers", 1, 100);
     check = check_worker_names(name, workers, sets),
     check = check_preceding_fleet(name, rollout),
     check = check_health_port(serve, health),
+    check = check_listen_has_port(listen, serve),
+    check = check_http_gates(serve, health, rollout),
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
     hint("count most", "it belongs into an item of `sets`"),
@@ -69,12 +65,19 @@ pub struct FleetSpec {
     )]
     pub sets: Vec<ScaleSet>,
     /// IP address and port of the load balancer. The local cloud accepts loopback addresses and
-    /// those in its `permit.listen`. On Azure, this is the address of your load balancer.
+    /// those in its `permit.listen`. On Azure, this is the address of your load balancer. Omit it if
+    /// the fleet receives no traffic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::ServiceHealth, unless = Option::is_some)]
     #[key(read = read_listen, print = print_listen, schema = of_type("string"))]
-    pub listen: SocketAddr,
-    /// Service that each instance provides.
-    pub serve: ServeSpec,
-    /// Health check for the instances.
+    pub listen: Option<SocketAddr>,
+    /// Service that each instance provides. Omit it if the instances serve no port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::ServiceHealth, unless = Option::is_some)]
+    pub serve: Option<ServeSpec>,
+    /// Health check for the instances, besides the state of their services. Default: a connection to
+    /// the port of `serve`, if there is one.
+    #[key(default, omit)]
     pub health: HealthSpec,
     /// Connection draining before an instance is replaced. Default: a timeout of `30s`.
     #[key(default = DrainSpec { timeout: TimeSpan::from_secs(30) })]
@@ -125,6 +128,27 @@ fn check_policy_gates(
     if matches!(rollout, Some(policy) if lacks_logs(*provider, &policy.gates)) {
         let (place, hint) = (fleet.place_of("rollout"), "remove the gate");
         reader.error_hint(DiagnosticCode::Contradiction, place, NO_LOCAL_LOGS, hint);
+    }
+}
+
+const NO_HTTP_PORT: &str =
+    "an `http` gate needs a port, but the fleet has neither `serve` nor `health.http`";
+
+fn lacks_http_port(serve: &Option<ServeSpec>, health: &HealthSpec, gates: &[RolloutGate]) -> bool {
+    let is_http = |gate: &RolloutGate| matches!(gate, RolloutGate::Http(_));
+    serve.is_none() && health.http.is_none() && gates.iter().any(is_http)
+}
+
+fn check_http_gates(
+    reader: &mut DocumentReader,
+    fleet: &YamlNode,
+    serve: &Option<ServeSpec>,
+    health: &HealthSpec,
+    rollout: &Option<Box<FleetPolicy>>,
+) {
+    if matches!(rollout, Some(policy) if lacks_http_port(serve, health, &policy.gates)) {
+        let (place, hint) = (fleet.place_of("rollout"), "remove the gate, or add `serve`");
+        reader.error_hint(DiagnosticCode::Contradiction, place, NO_HTTP_PORT, hint);
     }
 }
 
@@ -331,77 +355,50 @@ fn check_worker_names(
     }
 }
 
-/// The service that an instance provides.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
-#[keys(what = "`serve`")]
-pub struct ServeSpec {
-    /// Instance port to which the load balancer forwards traffic.
-    #[key(PORT)]
-    pub port: u16,
-}
-
-/// The health check of a fleet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
-#[keys(what = "`health`")]
-pub struct HealthSpec {
-    /// HTTP request to send.
-    pub http: HealthHttp,
-    /// Time between checks.
-    #[key(
-        DurationIn("the time between two health checks", HEALTH_INTERVAL_MIN, HEALTH_INTERVAL_MAX),
-        default = TimeSpan::from_secs(2),
-    )]
-    pub interval: TimeSpan,
-    /// Timeout of one check. It can exceed the interval.
-    #[key(
-        DurationIn("a health check's timeout", TimeSpan::from_millis(10), HEALTH_INTERVAL_MAX),
-        default = ONE_SECOND,
-    )]
-    pub timeout: TimeSpan,
-    /// Consecutive successes after which an instance is healthy.
-    #[key(HEALTH_THRESHOLD, default = 2)]
-    pub healthy_after: u32,
-    /// Consecutive failures after which an instance is unhealthy. On the local cloud, one refused
-    /// connection is enough, and a starting instance that does not answer yet gets more time.
-    #[key(HEALTH_THRESHOLD, default = 3)]
-    pub unhealthy_after: u32,
-    /// Time after which an instance that stays unhealthy is replaced, or `never`. Default: `5m`,
-    /// but `never` for adopted scale sets and with `drift: report`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[key(REPLACE_POLICY)]
-    #[since(Feature::InstanceReplacement)]
-    pub replace_after: Option<ReplacePolicy>,
-}
-
-/// When an instance that stays unhealthy is replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ReplacePolicy {
-    /// Only on request.
-    Never,
-    /// After it has been unhealthy for this long.
-    After(TimeSpan),
-}
-
-crate::feature::uses_no_features!(ReplacePolicy);
-
-const REPLACE_POLICY: CustomFormat<ReplacePolicy> = CustomFormat {
-    read: |reader, node| match node.scalar() {
-        Some("never") => Some(ReplacePolicy::Never),
-        _ => {
-            let what = "`replaceAfter`, unless it is `never`,";
-            let span = reader.span(node, what, ONE_SECOND, REPLACE_AFTER_MAX)?;
-            Some(ReplacePolicy::After(span))
-        }
-    },
-    print: |policy| match policy {
-        ReplacePolicy::Never => "never".into(),
-        ReplacePolicy::After(span) => span.to_string().into(),
-    },
-    schema: |_| of_type("string"),
-};
-
 impl FleetSpec {
+    /// The port of `serve`.
+    pub fn served_port(&self) -> Option<u16> {
+        self.serve.as_ref().map(|serve| serve.port)
+    }
+
+    /// The port that an instance's direct address leads to: the served one, or else the checked one.
+    pub fn instance_port(&self) -> Option<u16> {
+        let http = self.health.http.as_ref().map(|http| http.port);
+        let tcp = self.health.tcp.map(|tcp| tcp.port);
+        self.served_port().or(http).or(tcp)
+    }
+
+    /// What the provider checks. A service that is active may not listen yet, so a served port is
+    /// checked unless the fleet has another check.
+    pub fn probe(&self) -> HealthProbe<'_> {
+        let health = &self.health;
+        let tcp = health
+            .tcp
+            .map(|tcp| tcp.port)
+            .or_else(|| self.served_port());
+        match (&health.http, tcp) {
+            (Some(http), _) => HealthProbe::Http(http),
+            (None, Some(port)) if health.command.is_none() => HealthProbe::Tcp(port),
+            (None, _) => HealthProbe::Daemon,
+        }
+    }
+
+    /// Those of the `selected` services that keep running on a standby instance, because they answer
+    /// its port. The others might consume from a queue.
+    pub fn standby_services(&self, app: &AppSpec, selected: &[String]) -> Vec<String> {
+        const WEB: &str = "web";
+        let Some(serve) = &self.serve else {
+            return Vec::new();
+        };
+        let has_web = selected.iter().any(|name| name == WEB);
+        let is_unit = |name: &String| app.services.get(name).is_some_and(|one| one.unit.is_some());
+        let answers = |name: &&String| match serve.services.is_empty() {
+            true => !has_web || name.as_str() == WEB || is_unit(name),
+            false => serve.services.contains(name),
+        };
+        selected.iter().filter(answers).cloned().collect()
+    }
+
     /// The value of `azure.logs`.
     pub fn log_options(&self) -> Option<&crate::azure::AzureLogOptions> {
         self.azure.as_ref()?.options.logs.as_ref()
@@ -409,6 +406,10 @@ impl FleetSpec {
 
     /// Why one of these gates can never have a result on this fleet.
     pub(crate) fn unmeasurable_gate(&self, gates: &[RolloutGate]) -> Option<String> {
+        if lacks_http_port(&self.serve, &self.health, gates) {
+            let name = &self.name;
+            return Some(format!("fleet `{name}`: {NO_HTTP_PORT}; remove the gate"));
+        }
         lacks_logs(self.provider, gates)
             .then(|| format!("fleet `{}`: {NO_LOCAL_LOGS}; remove the gate", self.name))
     }
@@ -423,45 +424,6 @@ impl FleetSpec {
             None if is_adopted || self.drift == DriftPolicy::Report => None,
             None => Some(REPLACE_AFTER),
         }
-    }
-}
-
-/// The request of a health check.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
-#[keys(what = "a health check")]
-pub struct HealthHttp {
-    /// The port of `serve`. The check always asks that port; another value gives a warning.
-    #[key(PORT)]
-    pub port: u16,
-    /// Request path and query.
-    #[key(TextRule::Request, default = "/".to_owned())]
-    pub path: String,
-    /// Expected status code.
-    #[key(HTTP_STATUS, default = 200)]
-    pub status: u16,
-    /// How the request is sent.
-    #[serde(default, skip_serializing_if = "is_default")]
-    #[key(flatten)]
-    #[since(Feature::ProbeOptions)]
-    pub options: RequestOptions,
-}
-
-/// Warns of a port that is never asked. Asking it would fail existing fleets that serve well.
-fn check_health_port(
-    reader: &mut DocumentReader,
-    node: &YamlNode,
-    serve: &ServeSpec,
-    health: &HealthSpec,
-) {
-    let (written, served) = (health.http.port, serve.port);
-    if written != served {
-        let keys = ["health", "http", "port"].into_iter();
-        let place = keys
-            .fold(node, |map, key| map.get(key).unwrap_or(map))
-            .place;
-        let message = format!("the health check asks port {served} of `serve`, not {written}");
-        let hint = format!("write `port: {served}`, and answer the check's path on that port");
-        reader.warn(DiagnosticCode::NoEffect, place, message, hint);
     }
 }
 

@@ -6,11 +6,12 @@ use std::num::NonZeroU32;
 use super::quota::shortage;
 use super::readiness::hold_back;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
+use super::services::{ServiceVerdict, judge_services};
 use super::unhealthy::{HealthDecision, HealthSituation, ReplacementInput, replaced_in_batch};
 use super::waits::RolloutWait;
 use crate::fleet::instances::{instance_names, unavailable};
 use crate::fleet::{
-    GateOutcome, GateReading, InstanceState, InstanceView, ObservedFleet, VersionRef,
+    GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet, VersionRef,
 };
 use crate::ids::RolloutId;
 use crate::ledger::{
@@ -405,6 +406,19 @@ fn evaluate_batch(
         let asked = asked.and_then(|name| situation.seen.instance(name));
         asked.is_some_and(|seen| seen.state == InstanceState::Creating)
     };
+    // A crash comes before the gates that it fails, because it names the cause.
+    let mut unknown_services = None;
+    if batch.kind != BatchKind::Rollback && !promoted {
+        let views = judged
+            .iter()
+            .filter_map(|name| situation.seen.instance(name));
+        for found in views.filter_map(|view| judge_services(view, since)) {
+            match found {
+                ServiceVerdict::Failed(reason) => return verdict(false, reason),
+                ServiceVerdict::Unknown(reason) => unknown_services = Some(reason),
+            }
+        }
+    }
     if let Some(shut) = readings
         .iter()
         .find(|reading| reading.outcome == GateOutcome::Shut && !promoted && !starting(reading))
@@ -428,7 +442,12 @@ fn evaluate_batch(
                 return stands_still(format!("instance {name} is starting"), false);
             }
             Some(seen) if !seen.healthy => {
-                return verdict(false, format!("instance {name} became unhealthy"));
+                if let Some(ServiceVerdict::Unknown(reason)) = judge_services(seen, since) {
+                    return stands_still(reason, false);
+                }
+                let fault = seen.guest.as_ref().and_then(GuestReport::fault);
+                let why = fault.map(|why| format!(": {why}")).unwrap_or_default();
+                return verdict(false, format!("instance {name} became unhealthy{why}"));
             }
             Some(_) => {}
         }
@@ -446,7 +465,8 @@ fn evaluate_batch(
             until: Some(end),
         };
     }
-    let Some(reason) = pending_gate(rollout, judged.len(), &readings) else {
+    let pending = unknown_services.or_else(|| pending_gate(rollout, judged.len(), &readings));
+    let Some(reason) = pending else {
         return verdict(true, "healthy through the soak, every gate open".into());
     };
     stands_still(reason, true)
@@ -486,7 +506,7 @@ pub(super) fn pending_gate(
     None
 }
 
-/// Missing or stopped instances, with the action that restores them.
+/// Instances that are missing, stopped or without a release, with the action that restores them.
 fn lost_instances<'a>(
     situation: &'a PlannerInput<'_>,
     good: &'a VersionRef,
@@ -502,6 +522,8 @@ fn lost_instances<'a>(
                 _ => Some(BatchAction::Deploy(good.clone())),
             }
         }
+        // The batch delivers the release, and replaces the instance only if it runs another version.
+        Some(seen) if seen.lacks_release() => Some(BatchAction::Deploy(good.clone())),
         Some(_) => None,
     };
     instance_names(&situation.fleet.spec)

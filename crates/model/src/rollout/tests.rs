@@ -82,6 +82,7 @@ fn seen(fleet: &FleetRecord, sick: impl Fn(usize) -> bool) -> ObservedFleet {
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     });
     ObservedFleet {
         instances: instances.collect(),

@@ -175,15 +175,17 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
                 reach: None,
             })
             .into(),
-        listen: ([127, 0, 0, 1], 8000 + number as u16).into(),
-        serve: ServeSpec { port: 80 },
+        listen: Some(([127, 0, 0, 1], 8000 + number as u16).into()),
+        serve: Some(ServeSpec::on_port(80)),
         health: HealthSpec {
-            http: HealthHttp {
+            http: Some(HealthHttp {
                 port: 80,
                 path: "/".to_owned(),
                 status: 200,
                 options: Default::default(),
-            },
+            }),
+            tcp: None,
+            command: None,
             interval: TimeSpan::from_millis(100),
             timeout: TimeSpan::from_secs(1),
             healthy_after: 1,

@@ -108,6 +108,7 @@ fn view(seen: &Seen) -> InstanceView {
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     }
 }
 

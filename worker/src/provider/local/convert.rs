@@ -124,5 +124,6 @@ pub(super) fn instance(i: &wire::Instance) -> InstanceObservation {
         protected: None,
         logs: Default::default(),
         rejection: None,
+        daemon: None,
     }
 }

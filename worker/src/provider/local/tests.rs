@@ -122,7 +122,7 @@ fn spec(name: &str) -> SetSpec {
     SetSpec {
         name: name.to_owned(),
         fleet: "prod".to_owned(),
-        listen: "127.0.0.1:0".parse().unwrap(),
+        listen: Some("127.0.0.1:0".parse().unwrap()),
         service_port: 80,
         health: HealthCheck {
             options: Default::default(),
@@ -132,6 +132,7 @@ fn spec(name: &str) -> SetSpec {
             timeout: Duration::from_secs(1),
             healthy_after: 2,
             unhealthy_after: 2,
+            port: None,
         },
         drain_timeout: Duration::from_secs(5),
         model: None,
@@ -161,6 +162,7 @@ fn target(operation: &str, id: &str) -> OperationTarget {
         if_match: None,
         held: false,
         given: None,
+        identity: None,
     }
 }
 
@@ -395,7 +397,7 @@ async fn two_sets_of_a_fleet_share_one_address_and_two_fleets_do_not() {
     let farm = farm(&dir).await;
     let first = farm.provider.ensure_set("a", &spec("web")).await.unwrap();
     let shared = SetSpec {
-        listen: first.address.unwrap(),
+        listen: first.address,
         ..spec("web-b")
     };
     let second = farm.provider.ensure_set("b", &shared).await.unwrap();
@@ -435,7 +437,7 @@ async fn a_set_whose_port_is_taken_is_refused_with_the_way_out() {
     let farm = farm(&dir).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let spec = SetSpec {
-        listen: taken.local_addr().unwrap(),
+        listen: Some(taken.local_addr().unwrap()),
         ..spec("web")
     };
     let err = farm.provider.ensure_set("set", &spec).await.unwrap_err();

@@ -27,6 +27,7 @@ fn an_unhealthy_instance_is_replaced_after_five_minutes_once_a_worker_can_do_tha
         zone: None,
         protected: None,
         logs: Default::default(),
+        guest: None,
     };
     let seen = ObservedFleet {
         instances: vec![instance("a-0", true), instance("a-1", false)],

@@ -332,7 +332,7 @@ fn a_changed_health_check_says_that_it_waits_for_a_rollout() {
         None,
         "the farm sees to that at once"
     );
-    wanted.health.http.path = "/healthz".into();
+    wanted.health.http.as_mut().expect("a check").path = "/healthz".into();
     let said = record
         .deferred_changes(&wanted)
         .expect("no instance is asked for it yet");

@@ -161,7 +161,7 @@ fn a_fleet_follows_images_of_its_own_team_only() {
     let mut spy = fleet(1);
     spy.name = name("spy");
     spy.team = name("ads");
-    spy.listen = "127.0.0.1:8082".parse().expect("an address");
+    spy.listen = Some("127.0.0.1:8082".parse().expect("an address"));
     assert!(forbids(&apply(
         &mut world,
         of("ads"),
@@ -191,7 +191,7 @@ fn only_the_farms_administrator_makes_machines_that_join_it() {
     let mut world = two_teams();
     let mut pool = fleet(1);
     pool.name = name("build");
-    pool.listen = "127.0.0.1:8081".parse().expect("an address");
+    pool.listen = Some("127.0.0.1:8081".parse().expect("an address"));
     pool.workers = Some(WorkerPoolSpec {
         idle: TimeSpan::from_secs(600),
         hours: None,

@@ -18,7 +18,7 @@ fn published_at_version(to: u32) -> World {
     world.settle();
     let mut second = fleet(1);
     second.name = name("web-staging");
-    second.listen.set_port(8081);
+    second.listen = Some(([127, 0, 0, 1], 8081).into());
     declare(&mut world, second);
     world
 }

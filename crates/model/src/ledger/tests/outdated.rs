@@ -15,7 +15,7 @@ fn farm() -> World {
     let mut foreign = fleet(1);
     (foreign.name, foreign.team) = (name("site"), name("ads"));
     foreign.channel.image = name("site");
-    foreign.listen.set_port(8081);
+    foreign.listen = Some(([127, 0, 0, 1], 8081).into());
     let team = resource::TeamSpec::new(name("ads"));
     for resource in [Resource::Team(team), Resource::Fleet(foreign)] {
         world.farm(Command::ApplyResource {

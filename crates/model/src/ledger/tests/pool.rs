@@ -7,7 +7,7 @@ use crate::schedule::{PoolDemand, needs};
 pub(super) fn pool(least: u32, most: u32) -> Command {
     let mut pool = fleet(least);
     pool.name = name("build");
-    pool.listen = "127.0.0.1:8081".parse().expect("an address");
+    pool.listen = Some("127.0.0.1:8081".parse().expect("an address"));
     pool.sets[0].reach = Some(SizeRange { least, most });
     pool.workers = Some(WorkerPoolSpec {
         idle: TimeSpan::from_secs(600),

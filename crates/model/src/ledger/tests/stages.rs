@@ -13,7 +13,7 @@ fn farm(version: u32) -> World {
     }
     let second = resource::FleetSpec {
         name: name("web-test"),
-        listen: "127.0.0.1:8081".parse().expect("an address"),
+        listen: Some("127.0.0.1:8081".parse().expect("an address")),
         ..fleet(1)
     };
     world.farm(Command::ApplyResource {

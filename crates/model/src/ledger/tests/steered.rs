@@ -613,7 +613,7 @@ fn two_fleets_of_one_run_get_rollouts_of_their_own() {
     let mut world = world(2, RolloutStrategy::default(), Vec::new());
     let second = resource::FleetSpec {
         name: name("web-test"),
-        listen: "127.0.0.1:8081".parse().expect("an address"),
+        listen: Some("127.0.0.1:8081".parse().expect("an address")),
         ..fleet(0)
     };
     world.farm(Command::ApplyResource {

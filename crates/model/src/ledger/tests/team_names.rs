@@ -40,7 +40,7 @@ fn add_repository(world: &mut World, team: &str) {
 fn fleet_of(team: &str, port: u16) -> resource::FleetSpec {
     resource::FleetSpec {
         team: name(team),
-        listen: ([127, 0, 0, 1], port).into(),
+        listen: Some(([127, 0, 0, 1], port).into()),
         ..fleet(1)
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn declare_production(rng: &mut Rng, plan: &Plan, number: u64) -> Com
     let mut resource = fleet(plan, number, 2, 1_000);
     if let Resource::Fleet(spec) = &mut resource {
         let first = std::mem::replace(&mut spec.name, name(&plan.production_of(number)));
-        spec.listen.set_port(8100 + number as u16);
+        spec.listen = Some(([127, 0, 0, 1], 8100 + number as u16).into());
         spec.channel.channel = name("stable");
         let repositories = [name(&plan.name_of("repository", number)), fork_name(number)];
         spec.rollout = rng

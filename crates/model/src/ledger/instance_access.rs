@@ -1,0 +1,117 @@
+//! The way into instances: the key that signs tickets, what a lease entitles its worker to, and which
+//! fleets need a version with the guest daemon. See docs/decisions/0074.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Ciphertext, CommandRejection, FleetRecord, Ledger};
+use crate::fleet::{ObservedFleet, VersionRef};
+use crate::ids::LeaseToken;
+use crate::names::FleetName;
+use crate::pipeline::AppSpec;
+use crate::resource::{FleetSpec, HealthProbe};
+use crate::task::{BatchAction, TaskKind};
+
+/// The key that instances trust. It signs tickets and nothing else.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstanceAuthority {
+    /// The public key in hexadecimal.
+    pub public_key: String,
+    /// The private key.
+    pub private_key: Ciphertext,
+}
+
+/// Why a worker needs a fleet's daemons, which determines the rights of its ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TicketPurpose {
+    /// It watches the fleet, and relays logs and `oast fleet exec`.
+    Watch,
+    /// It holds a batch that gives instances a release.
+    Deploy,
+    /// It holds a batch that only stops or restarts instances.
+    Control,
+    /// It holds a hook or a job.
+    Command,
+}
+
+impl Ledger {
+    /// The name by which a fleet's instances know their fleet. It differs for a recreated team.
+    pub fn fleet_key(&self, fleet: &FleetSpec) -> String {
+        format!("{}:{}", self.cache_owner(&fleet.team), fleet.name)
+    }
+
+    /// The fleet whose instances the holder of a live lease may reach, and what for.
+    pub fn leased_fleet(&self, token: LeaseToken) -> Option<(&FleetName, TicketPurpose)> {
+        let task = self.tasks.get(&self.leases.get(&token)?.task)?;
+        match &task.kind {
+            TaskKind::Batch(order) if matches!(order.action, BatchAction::Deploy(_)) => {
+                Some((&order.fleet, TicketPurpose::Deploy))
+            }
+            TaskKind::Batch(order) => Some((&order.fleet, TicketPurpose::Control)),
+            _ => None,
+        }
+    }
+
+    /// Whether a version's image has the guest daemon.
+    pub fn has_daemon(&self, version: &VersionRef) -> bool {
+        self.app_of(version).is_some_and(AppSpec::has_daemon)
+    }
+
+    /// The versions with a guest daemon that a fleet runs or moves between.
+    pub fn daemon_versions(
+        &self,
+        fleet: &FleetRecord,
+        seen: Option<&ObservedFleet>,
+    ) -> Vec<VersionRef> {
+        let rollout = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let mut versions: BTreeSet<&VersionRef> = fleet.good.iter().collect();
+        versions.extend(rollout.map(|rollout| &rollout.to));
+        versions.extend(rollout.and_then(|rollout| rollout.from.as_ref()));
+        let instances = seen.into_iter().flat_map(|seen| &seen.instances);
+        versions.extend(instances.filter_map(|view| view.version.as_ref()));
+        let with_daemon = versions.into_iter().filter(|one| self.has_daemon(one));
+        with_daemon.cloned().collect()
+    }
+
+    /// Why a fleet's `health` or `serve` cannot work with a version.
+    pub(super) fn health_mismatch(
+        &self,
+        fleet: &FleetSpec,
+        version: &VersionRef,
+    ) -> Option<String> {
+        let name = &fleet.name;
+        let Some(app) = self.app_of(version).filter(|app| app.has_daemon()) else {
+            return (fleet.probe() == HealthProbe::Daemon).then(|| {
+                format!(
+                    "{version} has no `app`, so the health of fleet `{name}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`"
+                )
+            });
+        };
+        let mut serving = fleet.serve.iter().flat_map(|serve| &serve.services);
+        let unknown = serving.find(|service| !app.services.contains_key(*service))?;
+        let known: Vec<&str> = app.services.keys().map(String::as_str).collect();
+        Some(format!(
+            "`serve.services` of fleet `{name}` names `{unknown}`, which {version} does not have: choose from {}",
+            known.join(", ")
+        ))
+    }
+}
+
+/// Stores the authority if the ledger still holds `previous`. Returns whether it did.
+pub(super) fn set_authority(
+    ledger: &mut Ledger,
+    authority: InstanceAuthority,
+    previous: Option<Ciphertext>,
+) -> Result<bool, CommandRejection> {
+    ledger.check_encryption_key(&authority.private_key)?;
+    let current = ledger.keyring().instance_authority.as_ref();
+    if current.map(|current| &current.private_key) != previous.as_ref() {
+        return Ok(false);
+    }
+    ledger.adopt_encryption_key(&authority.private_key);
+    let mut keyring = ledger.keyring().clone();
+    keyring.instance_authority = Some(authority);
+    ledger.keyring.insert(0, keyring);
+    Ok(true)
+}

@@ -1,0 +1,250 @@
+//! The keys `serve` and `health` of a fleet, and the check that follows from them.
+
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::format::*;
+use crate::pipeline::{RequestOptions, is_default};
+use crate::units::TimeSpan;
+
+/// The shortest interval between health checks.
+const HEALTH_INTERVAL_MIN: TimeSpan = TimeSpan::from_millis(50);
+/// The longest interval between health checks.
+const HEALTH_INTERVAL_MAX: TimeSpan = TimeSpan::from_secs(5 * 60);
+/// The longest `replaceAfter`.
+const REPLACE_AFTER_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
+const DEFAULT_INTERVAL: TimeSpan = TimeSpan::from_secs(2);
+const DEFAULT_HEALTHY_AFTER: u32 = 2;
+const DEFAULT_UNHEALTHY_AFTER: u32 = 3;
+const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of answers", 1, 100);
+
+/// The service that an instance provides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(what = "`serve`")]
+pub struct ServeSpec {
+    /// Instance port to which the load balancer forwards traffic.
+    #[key(PORT)]
+    pub port: u16,
+    /// Services of `app` that answer on the port. Only they run on a standby instance. Default:
+    /// `web` and the hand-written units if the fleet runs `web`, otherwise all services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(FixedText(read_service_name)))]
+    #[since(Feature::ServiceHealth)]
+    pub services: Vec<String>,
+}
+
+impl ServeSpec {
+    /// Serves this port, with the default services.
+    pub const fn on_port(port: u16) -> ServeSpec {
+        ServeSpec {
+            port,
+            services: Vec::new(),
+        }
+    }
+}
+
+fn read_service_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    reader.fixed(node, "a service's name").map(str::to_owned)
+}
+
+/// The health check of a fleet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(what = "`health`", check = check_single_probe(http, tcp, command))]
+pub struct HealthSpec {
+    /// HTTP request to send.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::ServiceHealth, unless = Option::is_some)]
+    pub http: Option<HealthHttp>,
+    /// Port that must accept a connection. Default: the port of `serve`, if there is no other check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::ServiceHealth)]
+    pub tcp: Option<HealthTcp>,
+    /// Shell command that must exit with 0. It runs in the instance, as the services do. Needs `app`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(FixedText(read_command))]
+    #[since(Feature::ServiceHealth)]
+    pub command: Option<String>,
+    /// Time between checks.
+    #[key(
+        DurationIn("the time between two health checks", HEALTH_INTERVAL_MIN, HEALTH_INTERVAL_MAX),
+        default = DEFAULT_INTERVAL,
+    )]
+    pub interval: TimeSpan,
+    /// Timeout of one check. It can exceed the interval.
+    #[key(
+        DurationIn("a health check's timeout", TimeSpan::from_millis(10), HEALTH_INTERVAL_MAX),
+        default = ONE_SECOND,
+    )]
+    pub timeout: TimeSpan,
+    /// Consecutive successes after which an instance is healthy.
+    #[key(HEALTH_THRESHOLD, default = DEFAULT_HEALTHY_AFTER)]
+    pub healthy_after: u32,
+    /// Consecutive failures after which an instance is unhealthy. On the local cloud, one refused
+    /// connection is enough, and a starting instance that does not answer yet gets more time.
+    #[key(HEALTH_THRESHOLD, default = DEFAULT_UNHEALTHY_AFTER)]
+    pub unhealthy_after: u32,
+    /// Time after which an instance that stays unhealthy is replaced, or `never`. Default: `5m`,
+    /// but `never` for adopted scale sets and with `drift: report`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(REPLACE_POLICY)]
+    #[since(Feature::InstanceReplacement)]
+    pub replace_after: Option<ReplacePolicy>,
+}
+
+impl Default for HealthSpec {
+    fn default() -> HealthSpec {
+        HealthSpec {
+            http: None,
+            tcp: None,
+            command: None,
+            interval: DEFAULT_INTERVAL,
+            timeout: ONE_SECOND,
+            healthy_after: DEFAULT_HEALTHY_AFTER,
+            unhealthy_after: DEFAULT_UNHEALTHY_AFTER,
+            replace_after: None,
+        }
+    }
+}
+
+fn read_command(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    let command = reader.fixed(node, "a health check's command")?;
+    if command.trim().is_empty() || command.contains('\0') {
+        let message = "a health check's command is empty or holds a NUL character";
+        let hint = "write a shell command, such as `test -e /tmp/ready`";
+        reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
+        return None;
+    }
+    Some(command.to_owned())
+}
+
+fn check_single_probe(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    http: &Option<HealthHttp>,
+    tcp: &Option<HealthTcp>,
+    command: &Option<String>,
+) {
+    let second = match (http.is_some(), tcp.is_some(), command.is_some()) {
+        (true, true, _) => "tcp",
+        (true, _, true) | (_, true, true) => "command",
+        _ => return,
+    };
+    let message = "`health` has only one of `http`, `tcp` and `command`";
+    let hint = "keep one; a command can test several things";
+    let place = node.place_of(second);
+    reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
+}
+
+/// When an instance that stays unhealthy is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplacePolicy {
+    /// Only on request.
+    Never,
+    /// After it has been unhealthy for this long.
+    After(TimeSpan),
+}
+
+crate::feature::uses_no_features!(ReplacePolicy);
+
+const REPLACE_POLICY: CustomFormat<ReplacePolicy> = CustomFormat {
+    read: |reader, node| match node.scalar() {
+        Some("never") => Some(ReplacePolicy::Never),
+        _ => {
+            let what = "`replaceAfter`, unless it is `never`,";
+            let span = reader.span(node, what, ONE_SECOND, REPLACE_AFTER_MAX)?;
+            Some(ReplacePolicy::After(span))
+        }
+    },
+    print: |policy| match policy {
+        ReplacePolicy::Never => "never".into(),
+        ReplacePolicy::After(span) => span.to_string().into(),
+    },
+    schema: |_| of_type("string"),
+};
+
+/// The request of a health check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(what = "a health check")]
+pub struct HealthHttp {
+    /// Port to ask. A fleet with `serve` is always asked on that port; another value gives a warning.
+    #[key(PORT)]
+    pub port: u16,
+    /// Request path and query.
+    #[key(TextRule::Request, default = "/".to_owned())]
+    pub path: String,
+    /// Expected status code.
+    #[key(HTTP_STATUS, default = 200)]
+    pub status: u16,
+    /// How the request is sent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(flatten)]
+    #[since(Feature::ProbeOptions)]
+    pub options: RequestOptions,
+}
+
+/// A health check that only opens a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(
+    what = "a TCP check",
+    if_text(
+        DiagnosticCode::WrongType,
+        "a TCP check is a map",
+        "write `tcp: { port: $TEXT }`"
+    )
+)]
+pub struct HealthTcp {
+    /// Port to connect to.
+    #[key(PORT)]
+    #[since(Feature::ServiceHealth)]
+    pub port: u16,
+}
+
+/// The check with which a provider decides whether an instance is healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HealthProbe<'a> {
+    /// An HTTP request.
+    Http(&'a HealthHttp),
+    /// A connection to this port.
+    Tcp(u16),
+    /// The guest daemon's verdict on the services and on `health.command`.
+    Daemon,
+}
+
+/// Warns of a port that is never asked. Asking it would fail existing fleets that serve well.
+pub(super) fn check_health_port(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    serve: &Option<ServeSpec>,
+    health: &HealthSpec,
+) {
+    let (Some(serve), Some(http)) = (serve, &health.http) else {
+        return;
+    };
+    let (written, served) = (http.port, serve.port);
+    if written != served {
+        let keys = ["health", "http", "port"].into_iter();
+        let place = keys
+            .fold(node, |map, key| map.get(key).unwrap_or(map))
+            .place;
+        let message = format!("the health check asks port {served} of `serve`, not {written}");
+        let hint = format!("write `port: {served}`, and answer the check's path on that port");
+        reader.warn(DiagnosticCode::NoEffect, place, message, hint);
+    }
+}
+
+/// A load balancer needs a port to forward to.
+pub(super) fn check_listen_has_port(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    listen: &Option<SocketAddr>,
+    serve: &Option<ServeSpec>,
+) {
+    if listen.is_some() && serve.is_none() {
+        let message = "a fleet with `listen` needs the key `serve`";
+        let hint = "write the instances' port as `serve: { port: 80 }`, or remove `listen`";
+        let place = node.place_of("listen");
+        reader.error_hint(DiagnosticCode::MissingKey, place, message, hint);
+    }
+}
