@@ -15,6 +15,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-proto", &[]),
     ("oast-artifacts", &["oast-types"]),
     ("oast-attest", &[]),
+    ("oast-guest-protocol", &[]),
     ("oast-http", &["oast-daemon"]),
     (
         "oast-outbox",

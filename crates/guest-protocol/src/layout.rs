@@ -1,0 +1,165 @@
+//! Where the daemon's files are, and the files that a bake adds to an image.
+//!
+//! No service is enabled. The daemon starts the selected ones once their settings are in place,
+//! and a condition keeps a hand-written unit from starting earlier.
+
+use crate::app::{ImageApp, ImageService};
+
+/// The daemon, with mode 0755.
+pub const DAEMON_PATH: &str = "/usr/bin/oast-guest";
+pub const DAEMON_UNIT: &str = "oast-guest.service";
+/// An [`ImageApp`] as JSON.
+pub const APP_FILE: &str = "/usr/lib/oast/app.json";
+
+/// What the local cloud or a boot test gives to an instance. It is not part of the instance's
+/// disk, and only root may read it.
+pub const INSTANCE_DIR: &str = "/etc/oast/instance";
+/// In [`INSTANCE_DIR`]: [`crate::InstanceIdentity::to_json`].
+pub const IDENTITY_FILE: &str = "identity.json";
+/// In [`INSTANCE_DIR`]: at least 32 random bytes, the same after a reboot. They are the key of the
+/// proof and of the stored release.
+pub const SECRET_FILE: &str = "secret";
+/// In [`INSTANCE_DIR`], for a boot test: a [`crate::GuestRelease`] as JSON. The daemon installs it
+/// at start, and does not store it.
+pub const RELEASE_FILE: &str = "release.json";
+/// In [`INSTANCE_DIR`], for tests: a loopback `ADDRESS:PORT` that simulates Azure's metadata
+/// service.
+pub const METADATA_FILE: &str = "metadata";
+
+/// The encrypted release and the records of operations. It must survive a reboot.
+pub const STATE_DIR: &str = "/var/lib/oast-guest";
+/// The daemon's files in memory.
+pub const RUN_DIR: &str = "/run/oast-guest";
+/// The release's files, in memory.
+pub const FILES_DIR: &str = "/run/oast/files";
+/// In [`RUN_DIR`]: the release's variables.
+pub const ENVIRONMENT_FILE: &str = "environment";
+/// In [`RUN_DIR`]: a directory with an empty file for each service that may run.
+pub const ENABLED_DIR: &str = "enabled";
+
+const UNIT_DIR: &str = "/etc/systemd/system";
+const DEFAULT_STOP_TIMEOUT_MS: u64 = 30_000;
+
+/// A file that the bake adds. It belongs to root, and missing parents get mode 0755.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum GuestImageEntry {
+    /// Has mode 0644.
+    File {
+        path: String,
+        content: String,
+    },
+    Symlink {
+        path: String,
+        target: String,
+    },
+}
+
+/// Returns everything that an image needs besides the daemon at [`DAEMON_PATH`].
+pub fn image_entries(app: &ImageApp) -> Vec<GuestImageEntry> {
+    let file = |path: String, content: String| GuestImageEntry::File { path, content };
+    let description = serde_json::to_string_pretty(app).expect("it has only text keys");
+    let mut entries = vec![
+        file(APP_FILE.to_owned(), description + "\n"),
+        file(format!("{UNIT_DIR}/{DAEMON_UNIT}"), daemon_unit()),
+        GuestImageEntry::Symlink {
+            path: format!("{UNIT_DIR}/multi-user.target.wants/{DAEMON_UNIT}"),
+            target: format!("{UNIT_DIR}/{DAEMON_UNIT}"),
+        },
+        // At the first boot systemd applies presets, which disable unknown units on RHEL.
+        file(
+            "/etc/systemd/system-preset/00-oast-guest.preset".to_owned(),
+            format!("enable {DAEMON_UNIT}\n"),
+        ),
+    ];
+    for (name, service) in &app.services {
+        let path = format!("{UNIT_DIR}/{}", service.unit_name(name));
+        entries.push(match service.unit {
+            None => file(path, service_unit(app, name, service)),
+            Some(_) => file(format!("{path}.d/oast.conf"), drop_in(name, service)),
+        });
+    }
+    entries
+}
+
+/// The daemon's own unit.
+pub fn daemon_unit() -> String {
+    format!(
+        "[Unit]
+Description=Oast guest daemon
+After=network.target
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+ExecStart={DAEMON_PATH} serve
+Restart=always
+RestartSec=1
+TimeoutStopSec=5
+OOMScoreAdjust=-900
+OOMPolicy=continue
+
+[Install]
+WantedBy=multi-user.target
+"
+    )
+}
+
+/// The unit of a service with a command.
+///
+/// `oast-guest launch` delays a restart, which systemd itself can only since version 254, and
+/// replaces itself with the command. It reads the command from [`APP_FILE`], so the command is not
+/// subject to systemd's quoting and specifiers.
+pub fn service_unit(app: &ImageApp, name: &str, service: &ImageService) -> String {
+    let user = &app.user;
+    let stop_timeout = service.stop_timeout_ms.unwrap_or(DEFAULT_STOP_TIMEOUT_MS);
+    // Zero would mean no timeout.
+    let stop_timeout = stop_timeout.max(1);
+    format!(
+        "[Unit]
+Description={name}
+After=network.target
+StartLimitIntervalSec=0
+{condition}
+[Service]
+ExecStart={DAEMON_PATH} launch {name}
+User={user}
+AmbientCapabilities=CAP_NET_BIND_SERVICE
+NoNewPrivileges=yes
+LimitNOFILE=65536
+Restart=always
+RestartSec=500ms
+TimeoutStopSec={stop_timeout}ms
+SyslogIdentifier={name}
+StandardOutput=journal
+StandardError=journal
+{supervision}",
+        condition = condition(name),
+        supervision = supervision(name),
+    )
+}
+
+/// The drop-in for a hand-written unit, which keeps its own user and restart policy.
+pub fn drop_in(name: &str, service: &ImageService) -> String {
+    let mut text = format!("[Unit]\n{}", condition(name));
+    if service.unit_name(name).ends_with(".service") {
+        text.push_str("\n[Service]\n");
+        text.push_str(&supervision(name));
+        let timeout = service.stop_timeout_ms.map(|timeout| timeout.max(1));
+        text.extend(timeout.map(|timeout| format!("TimeoutStopSec={timeout}ms\n")));
+    }
+    text
+}
+
+fn condition(name: &str) -> String {
+    format!("ConditionPathExists={RUN_DIR}/{ENABLED_DIR}/{name}\n")
+}
+
+/// Gives a service its settings, and tells the daemon when it ends.
+fn supervision(name: &str) -> String {
+    format!(
+        "EnvironmentFile={RUN_DIR}/{ENVIRONMENT_FILE}
+ExecStopPost=-+{DAEMON_PATH} exited {name}
+MemoryAccounting=yes
+"
+    )
+}
