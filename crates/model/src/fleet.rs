@@ -1,5 +1,6 @@
 //! Observed fleet state: instances and their versions, as a provider reports them.
 
+mod figures;
 mod guest;
 pub(crate) mod instances;
 
@@ -14,6 +15,9 @@ use crate::ids::{RolloutId, RunId};
 use crate::names::{ImageName, InstanceName, RegionName};
 use crate::pipeline::{HttpCheck, RolloutGate};
 use crate::resource;
+pub use figures::{
+    CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
+};
 pub use guest::{GuestReport, ServiceCondition, ServiceReport};
 
 /// An image version by name and number, written `web:3`.
@@ -221,6 +225,12 @@ pub struct ObservedFleet {
     /// what runs in sets that it does not declare.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_versions: Vec<VersionRef>,
+    /// The measurements by which the fleet scales.
+    #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
+    pub load: FleetLoad,
+    /// The figures of each release that its instances run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub releases: Vec<ReleaseFigures>,
 }
 
 /// A conflict between a fleet's settings and its cloud, or a check that could not be made.

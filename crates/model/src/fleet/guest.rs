@@ -183,6 +183,8 @@ impl ObservedFleet {
             let mut seen = seen.clone();
             let reports = seen.instances.iter_mut().flat_map(|view| &mut view.guest);
             reports.for_each(|report| (report.figures, report.cpu_millicores) = (None, None));
+            // The autoscaler reads these on a timer of its own.
+            (seen.load, seen.releases) = Default::default();
             seen
         };
         let has_reports = self.instances.iter().any(|view| view.guest.is_some());

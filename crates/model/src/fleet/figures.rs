@@ -1,0 +1,91 @@
+//! What services consume and count: per instance, per release, and as the load of a fleet.
+
+use serde::{Deserialize, Serialize};
+
+use crate::pipeline::Decimal;
+
+/// One sample of an instance's selected services. Counters start at zero with each boot.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceFigures {
+    /// The time of the sample, counted from the first start of the services in this boot.
+    pub uptime_ms: u64,
+    /// The CPU time that they have used.
+    pub cpu_ms: u64,
+    /// The CPU available to the instance, in thousandths of a core.
+    pub millicores: u32,
+    /// Their memory now, without the page cache.
+    pub memory_bytes: u64,
+    /// The memory available to the instance.
+    pub memory_limit_bytes: u64,
+    /// Exits that nobody asked for.
+    pub restarts: u64,
+    /// Processes that were killed for lack of memory.
+    pub oom_kills: u64,
+    /// Log lines that report an error.
+    pub error_lines: u64,
+    /// The service's own counters, if its fleet names a metrics endpoint.
+    pub requests: Option<RequestCounts>,
+    /// Why that endpoint gave no counters.
+    pub scrape_error: Option<String>,
+}
+
+/// A service's own counters. They start again when the service does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestCounts {
+    /// All requests.
+    pub total: u64,
+    /// Those that failed.
+    pub errors: u64,
+}
+
+/// The sums over the instances of one release. Counters start when a worker begins to watch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleaseFigures {
+    /// The release, as users write it.
+    pub release: String,
+    /// The instances that currently report.
+    pub instances: u32,
+    /// Their memory now.
+    pub memory_bytes: u64,
+    /// CPU time.
+    pub cpu_ms: u64,
+    /// Exits that nobody asked for.
+    pub restarts: u64,
+    /// Processes that were killed for lack of memory.
+    pub oom_kills: u64,
+    /// Log lines that report an error.
+    pub error_lines: u64,
+    /// The services' own counters, if they were ever read.
+    pub requests: Option<RequestCounts>,
+}
+
+/// The measurements by which a fleet scales.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FleetLoad {
+    /// Set if the fleet has `scale.cpu` and an instance is measured.
+    pub cpu: Option<CpuLoad>,
+    /// Set if the fleet has `scale.prometheus` and the query was tried.
+    pub query: Option<QueriedLoad>,
+}
+
+/// The CPU usage of the instances that have warmed up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CpuLoad {
+    /// Their number.
+    pub instances: u32,
+    /// The sum of their usages, each in thousandths of its instance's CPU.
+    pub thousandths: u64,
+}
+
+/// The result of the query in `scale.prometheus`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QueriedLoad {
+    /// Its value.
+    Value(Decimal),
+    /// Why it has none.
+    Unknown(String),
+}
