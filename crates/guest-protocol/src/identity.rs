@@ -4,6 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::GuestPublicKey;
 
+/// Starts the line of Azure's user data that contains [`InstanceIdentity::to_json`]. It is a comment
+/// for shells and cloud-init, so the user's own text can precede it.
+pub const USER_DATA_PREFIX: &str = "# oast-instance: ";
+
 /// Given to an instance at its creation: as a file on the local cloud, as user data on Azure.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceIdentity {
@@ -30,5 +34,12 @@ impl InstanceIdentity {
     /// Reads what [`Self::to_json`] wrote, and ignores other keys beside it.
     pub fn from_json(json: &[u8]) -> Result<Self, serde_json::Error> {
         serde_json::from_slice(json).map(|envelope: IdentityEnvelope| envelope.identity)
+    }
+
+    /// Reads the last line that starts with [`USER_DATA_PREFIX`].
+    pub fn from_user_data(data: &[u8]) -> Option<Self> {
+        let mut lines = data.rsplit(|byte| *byte == b'\n');
+        let json = lines.find_map(|line| line.strip_prefix(USER_DATA_PREFIX.as_bytes()))?;
+        Self::from_json(json).ok()
     }
 }

@@ -33,7 +33,7 @@ mod ticket;
 pub mod tls;
 
 pub use bytes::{WireBytes, random_bytes};
-pub use identity::InstanceIdentity;
+pub use identity::{InstanceIdentity, USER_DATA_PREFIX};
 pub use keys::{GuestKeyPair, GuestPublicKey};
 pub use message::{
     GuestCommand, GuestExec, GuestExecInput, GuestLogLine, GuestLogQuery, GuestRefusal,
@@ -42,8 +42,8 @@ pub use message::{
 };
 pub use proof::{InstanceProof, ProofChallenge, SessionBinding, WorkerReveal};
 pub use release::{
-    GuestCheck, GuestFile, GuestMetricsEndpoint, GuestMode, GuestRelease, GuestReleaseId,
-    GuestVariable,
+    GuestCheck, GuestFile, GuestMetricsEndpoint, GuestMode, GuestProbes, GuestRelease,
+    GuestReleaseId, GuestVariable,
 };
 pub use status::{
     GuestCounters, GuestExit, GuestService, GuestServiceState, GuestStatus, ProcessEnd,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bytes::WireBytes;
 use crate::proof::InstanceProof;
-use crate::release::{GuestMode, GuestRelease};
+use crate::release::{GuestCheck, GuestMode, GuestProbes, GuestRelease};
 use crate::status::{GuestStatus, ProcessEnd};
 use crate::ticket::GuestRight;
 
@@ -40,9 +40,16 @@ pub enum GuestRequest {
     Status,
     /// Sends a `Status` at once, whenever more than figures change, and at least every
     /// `interval_ms` (at least 500).
-    Watch { interval_ms: u64 },
-    /// Sends `Lines`, oldest first, and then `End`. A query that follows does not end, and sends
-    /// `Waiting` after five seconds without a line.
+    Watch {
+        interval_ms: u64,
+        /// Replaces the check and the metrics endpoint of the installed release, so that a change
+        /// of either needs no rollout.
+        #[serde(default)]
+        probes: Option<GuestProbes>,
+    },
+    /// Sends `Lines`, oldest first, and then `End`. A query that follows sends `CaughtUp` instead
+    /// and continues with new lines, and with `Waiting` after five seconds without one. No line is
+    /// dropped: a slow reader only falls behind.
     Logs(GuestLogQuery),
     /// Sends `Output` and then `Exited`, and reads [`GuestExecInput`] frames meanwhile. It sends
     /// `Waiting` after five seconds of silence. The command is killed if the connection ends.
@@ -57,6 +64,15 @@ impl GuestRequest {
     pub fn right(&self) -> GuestRight {
         match self {
             Self::Install { .. } | Self::SetMode { .. } => GuestRight::Release,
+            // A check can run any command.
+            Self::Watch {
+                probes:
+                    Some(GuestProbes {
+                        check: Some(GuestCheck::Command { .. }),
+                        ..
+                    }),
+                ..
+            } => GuestRight::Release,
             Self::Status | Self::Watch { .. } => GuestRight::Status,
             Self::Logs(_) => GuestRight::Logs,
             Self::Exec(_) => GuestRight::Exec,
@@ -81,6 +97,7 @@ pub enum GuestReply {
     Waiting,
     Status(Box<GuestStatus>),
     Lines(Vec<GuestLogLine>),
+    CaughtUp,
     End,
     /// The operation exists. `attached` is set if an earlier request started it.
     Started {

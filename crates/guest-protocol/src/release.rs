@@ -38,6 +38,14 @@ pub struct GuestRelease {
     pub metrics: Option<GuestMetricsEndpoint>,
 }
 
+/// The parts of a [`GuestRelease`] that may change in a running instance.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GuestProbes {
+    pub check: Option<GuestCheck>,
+    pub metrics: Option<GuestMetricsEndpoint>,
+}
+
 /// An environment variable. `Debug` never shows its value.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestVariable {
