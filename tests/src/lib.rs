@@ -18,6 +18,7 @@ pub mod archive;
 pub mod cli;
 pub mod collector;
 pub mod counter;
+pub mod database;
 pub mod debian;
 pub mod delay;
 pub mod dice;

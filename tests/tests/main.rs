@@ -23,6 +23,7 @@ mod operations;
 mod power;
 mod released;
 mod rollouts;
+mod services;
 mod shared_store;
 mod tls;
 mod watched;

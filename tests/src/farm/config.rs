@@ -145,7 +145,7 @@ impl Farm {
                 self.path("store"),
                 self.path("tokens/cloud"),
             );
-            self.write_config("local-cloud", &config)?;
+            self.write_config("local-cloud", &(config + &self.plan.cloud_extra))?;
         }
         Ok(())
     }

@@ -35,6 +35,7 @@ pub struct Plan {
     pub(super) cloud: bool,
     pub(super) worker_extra: String,
     pub(super) member_extra: String,
+    pub(super) cloud_extra: String,
     pub(super) cache: Option<PathBuf>,
     pub(super) shared_base: bool,
     pub(super) far_store: bool,
@@ -59,6 +60,7 @@ impl Plan {
             cloud: false,
             worker_extra: String::new(),
             member_extra: String::new(),
+            cloud_extra: String::new(),
             cache: None,
             shared_base: false,
             far_store: false,
@@ -133,6 +135,13 @@ impl Plan {
     #[must_use]
     pub fn member_extra(mut self, toml: &str) -> Plan {
         self.member_extra = toml.to_owned();
+        self
+    }
+
+    /// Lines at the end of the local cloud's configuration.
+    #[must_use]
+    pub fn cloud_extra(mut self, toml: &str) -> Plan {
+        self.cloud_extra = toml.to_owned();
         self
     }
 

@@ -107,6 +107,21 @@ pub const TINYPROXY: SuiteRequirement = SuiteRequirement {
     package: "tinyproxy-bin",
     why: "acts as a company's proxy",
 };
+pub const POSTGRESQL: SuiteRequirement = SuiteRequirement {
+    what: "pg_createcluster",
+    package: "postgresql",
+    why: "is the database that fleets share",
+};
+pub const MARIADB: SuiteRequirement = SuiteRequirement {
+    what: "/usr/sbin/mariadbd",
+    package: "mariadb-server-core",
+    why: "is WordPress's database",
+};
+pub const MARIADB_CLIENT: SuiteRequirement = SuiteRequirement {
+    what: "mariadb",
+    package: "mariadb-client-core",
+    why: "creates its users",
+};
 
 pub const PYTHON: SuiteRequirement = SuiteRequirement {
     what: "python3",
@@ -171,6 +186,9 @@ pub const ALL: &[&SuiteRequirement] = &[
     &SHLIBDEPS,
     &OPENSSL,
     &TINYPROXY,
+    &POSTGRESQL,
+    &MARIADB,
+    &MARIADB_CLIENT,
 ];
 
 /// The requirement that this Debian package provides.

@@ -1,0 +1,67 @@
+//! Logs, commands and figures of running instances.
+
+use std::fs::{self, File};
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use oast_tests::http;
+use oast_tests::wait::{LONG, seen, until};
+
+use super::shop::{PRODUCTION, Shop, expect};
+use super::story::SECRET_MARK;
+
+pub async fn play(shop: &Shop<'_>) -> Result<()> {
+    let addresses = shop.serving(PRODUCTION, 3).await?;
+    // The application prints its database URL after each of these words.
+    http::get(&addresses[0], "/log?earlier")?;
+    let path = shop.farm.folder().join("followed.log");
+    let mut follow = shop
+        .cli
+        .command(&["fleet", "logs", PRODUCTION, "-f", "--unit", "web"]);
+    let mut follower = follow.stdout(File::create(&path)?).spawn()?;
+    let until_shown = async |word: &str| {
+        until("a log line", LONG, async || {
+            let text = fs::read_to_string(&path)?;
+            Ok(seen(text.contains(word).then(|| text.clone()), text))
+        })
+        .await
+    };
+    let followed = async {
+        until_shown("earlier").await?;
+        let began = Instant::now();
+        http::get(&addresses[1], "/log?later")?;
+        let text = until_shown("later").await?;
+        println!("a followed line: {:.1?}", began.elapsed());
+        anyhow::Ok(text)
+    };
+    let followed = followed.await;
+    follower.kill()?;
+    follower.wait()?;
+    let followed = followed?;
+    ensure!(!followed.contains(SECRET_MARK), "{followed}");
+
+    let name = shop.farm.fleet(PRODUCTION).await?.instances.remove(2).name;
+    let exec = [
+        "fleet",
+        "exec",
+        PRODUCTION,
+        "--instance",
+        &name,
+        "--",
+        "sh",
+        "-c",
+    ];
+    let done = shop
+        .cli
+        .run(&[&exec[..], &["echo $OAST_FLEET; exit 7"]].concat())?;
+    ensure!(
+        done.code == 7 && done.out.trim() == PRODUCTION,
+        "{}",
+        done.said()
+    );
+    expect(&shop.oast("audit")?, &["exec", &name])?;
+    expect(
+        &shop.oast(&format!("fleet top {PRODUCTION}"))?,
+        &[&name, "MiB"],
+    )
+}
