@@ -19,6 +19,10 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 0x1d, 0x11];
 /// 2.5.29.19
 const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 0x13];
+/// 1.3.6.1.5.5.7.1.1
+const AUTHORITY_ACCESS: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x01, 0x01];
+/// 1.3.6.1.5.5.7.48.2
+const CA_ISSUERS: &[u8] = &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x30, 0x02];
 /// Hex digits of a serial number that are shown.
 const SERIAL_SHOWN: usize = 16;
 
@@ -36,6 +40,7 @@ pub struct Certificate {
     key: Vec<u8>,
     uris: Vec<String>,
     hosts: Vec<String>,
+    issuer_urls: Vec<String>,
     authority: bool,
 }
 
@@ -72,6 +77,7 @@ impl Certificate {
             key,
             uris: Vec::new(),
             hosts: Vec::new(),
+            issuer_urls: Vec::new(),
             authority: false,
         };
         while !body.is_empty() {
@@ -97,6 +103,18 @@ impl Certificate {
                     let mut names = value.inside(der::SEQUENCE)?;
                     while !names.is_empty() {
                         self.alternative(names.any()?);
+                    }
+                }
+                AUTHORITY_ACCESS => {
+                    let mut entries = value.inside(der::SEQUENCE)?;
+                    while !entries.is_empty() {
+                        let mut entry = entries.inside(der::SEQUENCE)?;
+                        let method = entry.value(der::OID)?;
+                        let (tag, place) = entry.any()?;
+                        if method == CA_ISSUERS && tag == der::implicit(6) {
+                            let url = String::from_utf8_lossy(place).into_owned();
+                            self.issuer_urls.push(url);
+                        }
                     }
                 }
                 BASIC_CONSTRAINTS => {
@@ -148,6 +166,17 @@ impl Certificate {
     #[must_use]
     pub fn hosts(&self) -> &[String] {
         &self.hosts
+    }
+
+    /// Where its issuer's certificate can be downloaded.
+    #[must_use]
+    pub fn issuer_urls(&self) -> &[String] {
+        &self.issuer_urls
+    }
+
+    /// Whether it has this issuer and serial number, both in DER.
+    pub(crate) fn is_issued_as(&self, issuer: &[u8], serial: &[u8]) -> bool {
+        self.issuer == issuer && self.serial == serial
     }
 
     /// Whether it may sign others.

@@ -10,6 +10,7 @@
 //! problem      connection failures              a metric label and a message
 //! accept, dial the two ends of a handshake
 //! renewal      renews at two thirds of the lifetime, reloads when files change
+//! signed_data  messages that others signed      PKCS #7
 //! ```
 //!
 //! This uses only rustls with ring. Internal connections use TLS 1.3; API clients may use 1.2.
@@ -37,6 +38,7 @@ mod pem;
 mod problem;
 mod renewal;
 pub mod request;
+mod signed_data;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -60,3 +62,4 @@ pub use name::{BadName, CertificateName, CertificateRole};
 pub use pem::{FileError, PemBundle, certificates, create_key_directory};
 pub use problem::CertificateProblem;
 pub use renewal::{CertificateRenewer, OwnIssuer, RenewError, SignedChain, keep_renewed};
+pub use signed_data::{SignedMessage, SignedMessageError};
