@@ -76,6 +76,9 @@ impl Contract {
         } else if !is_poll(&target) {
             self.check_status(request, reply.status, &mut found);
             self.check_body(&target, request.method, reply, &mut found);
+            if request.parameter("$expand") == Some("userData") {
+                found.retain(|what| !what.ends_with(".userData is a secret"));
+            }
         }
         let place = format!(
             "{} {} -> {}",

@@ -24,12 +24,15 @@
 //! POST   answers    {"contains": part of a log query, "rows": [[...]]}
 //! POST   deployments  {"group": id, "template", "parameters"}   GET lists, DELETE {"id"} removes a record
 //! POST   tokens     {"expire": true} | {"lifeSeconds": n}
+//! POST   attestation  {"base": this server's URL, "signer"}: a new authority's "root" and "intermediates"
+//! POST   leaks      {"text"}: searches later requests for it      GET leaks: what was found
 //! ```
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use crate::attestation::DocumentAuthority;
 use crate::http::{Method, Reply, Request};
 use crate::identity::{Assignment, Denial, Principal};
 use crate::json;
@@ -101,6 +104,9 @@ pub fn answer(world: &mut World, request: &Request, real: Duration) -> Reply {
         (Method::Post, "rules") => world.rules.declare(&body).map(|()| json!({})),
         (_, "deployments") => crate::deployment::answer(world, request, &body, real),
         (Method::Post, "tokens") => tokens(world, &body),
+        (Method::Post, "attestation") => attestation(world, &body),
+        (Method::Post, "leaks") => leaks(world, &body),
+        (Method::Get, "leaks") => Ok(world.leaks.to_json()),
         _ => return Reply::json(404, json!({"error": format!("no {what:?} here")})),
     };
     match done {
@@ -249,5 +255,17 @@ fn tokens(world: &mut World, body: &Value) -> Result<Value, String> {
         let life = json::number(body, "lifeSeconds").ok_or("lifeSeconds or expire")?;
         world.identity.life_seconds = Some(life);
     }
+    Ok(json!({}))
+}
+
+fn attestation(world: &mut World, body: &Value) -> Result<Value, String> {
+    let base = json::text(body, "base").ok_or("base")?;
+    let signer = json::text(body, "signer").unwrap_or("westeurope.metadata.azure.com");
+    let authority = DocumentAuthority::new(base, signer).map_err(|error| error.to_string())?;
+    Ok(world.authority.insert(authority).certificates())
+}
+
+fn leaks(world: &mut World, body: &Value) -> Result<Value, String> {
+    world.leaks.add(json::text(body, "text").ok_or("text")?);
     Ok(json!({}))
 }

@@ -18,7 +18,7 @@ use crate::problem::Problem;
 use crate::time::Moment;
 use crate::vault::Vault;
 use crate::world::{Due, Logged, World};
-use crate::{control, discovery, resources};
+use crate::{control, discovery, metadata, resources};
 
 mod arm;
 
@@ -34,6 +34,7 @@ impl World {
         if request.path.starts_with(control::PREFIX) {
             return Answer::Reply(control::answer(self, request, real));
         }
+        self.leaks.search(request);
         let answer = self.route_with_faults(request);
         let status = match &answer {
             Answer::Reply(reply) => reply.status,
@@ -134,6 +135,14 @@ impl World {
         if request.path == "/metadata/scheduledevents" {
             return self.scheduled_events(request);
         }
+        if metadata::serves(&request.path) {
+            return metadata::answer(self, request);
+        }
+        if let Some(authority) = &self.authority
+            && request.path.starts_with(crate::attestation::PREFIX)
+        {
+            return authority.download(&request.path);
+        }
         if request.path.starts_with(crate::blob::PREFIX) {
             return self.blobs.answer(request, self.now, &mut self.dice);
         }
@@ -200,10 +209,10 @@ impl World {
     /// The metadata service's Scheduled Events. `X-Sim-Resource` names the VM that sends the
     /// request.
     fn scheduled_events(&self, request: &Request) -> Reply {
-        let metadata = request
+        let is_marked = request
             .header("metadata")
             .is_some_and(|v| v.eq_ignore_ascii_case("true"));
-        if !metadata {
+        if !is_marked {
             return Reply::json(
                 400,
                 json!({"error": "Bad request. Required metadata header not specified"}),
@@ -211,7 +220,7 @@ impl World {
         }
         Reply::json(
             200,
-            resources::events(self, request.header("x-sim-resource")),
+            resources::events(self, request.header(metadata::CALLER)),
         )
     }
 }

@@ -23,6 +23,7 @@
 pub mod access;
 pub mod analytics;
 pub mod api_version;
+mod attestation;
 pub mod blob;
 pub mod contract;
 mod control;
@@ -38,6 +39,8 @@ pub mod identity;
 pub mod ingest;
 pub mod json;
 pub mod kind;
+mod leaks;
+pub mod metadata;
 pub mod operations;
 pub mod problem;
 pub mod recorded;

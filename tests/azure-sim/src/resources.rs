@@ -35,6 +35,7 @@ mod network;
 mod pool;
 mod provisioning;
 mod read;
+mod running;
 mod set;
 
 pub use capacity::{skus, usages};
@@ -42,6 +43,8 @@ pub use machine::events;
 pub use monitor::monitored;
 pub use network::{page, request};
 pub use read::{list, show};
+pub(crate) use running::running_machine;
+pub use running::{RunningMachine, running_machines};
 
 /// The rules of one resource type. The default methods suit most types.
 pub(crate) trait Rules: Sync {

@@ -8,10 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Instant, UNIX_EPOCH};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
@@ -26,7 +24,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_rustls::TlsAcceptor;
 
+use crate::attestation::pem;
 use crate::http::{Answer, Content, Method, Reply, Request};
+use crate::metadata::{CALLER, WALL_CLOCK};
+use crate::resources::{RunningMachine, running_machines};
 use crate::world::{Settings, World};
 
 /// Maximum request body size, several times that of a page write with its headers.
@@ -59,6 +60,14 @@ impl Sim {
     /// Real time since the process started, as [`World::handle`] expects it.
     pub fn now(&self) -> std::time::Duration {
         self.began.elapsed()
+    }
+
+    /// The machines that run now.
+    pub fn running_machines(&self) -> Vec<RunningMachine> {
+        let mut world = self.world();
+        let now = world.clock.now(self.now());
+        world.advance(now);
+        running_machines(&world)
     }
 
     fn page(&self, at: std::net::Ipv4Addr) -> Option<(u16, String)> {
@@ -133,18 +142,6 @@ impl Tls {
     }
 }
 
-/// Encodes a certificate as PEM, with 64 characters per line.
-fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut out = String::from("-----BEGIN CERTIFICATE-----\n");
-    for line in text.as_bytes().chunks(64) {
-        out.push_str(&String::from_utf8_lossy(line));
-        out.push('\n');
-    }
-    out.push_str("-----END CERTIFICATE-----\n");
-    out
-}
-
 /// Serves one port until the runtime ends; returns the address at once.
 ///
 /// # Errors
@@ -162,16 +159,32 @@ pub async fn serve(sim: Arc<Sim>, address: SocketAddr, tls: Option<Tls>) -> io::
             let _ = stream.set_nodelay(true);
             let sim = sim.clone();
             match tls.clone() {
-                None => spawn(connection(sim, stream, "http")),
+                None => spawn(connection(sim, stream, "http", None)),
                 Some(tls) => spawn(async move {
                     if let Ok(stream) = TlsAcceptor::from(tls.config).accept(stream).await {
-                        connection(sim, stream, "https").await;
+                        connection(sim, stream, "https", None).await;
                     }
                 }),
             }
         }
     });
     Ok(bound)
+}
+
+/// Serves the metadata service of one VM or scale set instance until the future is dropped. Its
+/// attested documents have the real time.
+pub async fn metadata_of(sim: Arc<Sim>, machine: String, listener: TcpListener) {
+    loop {
+        // If accepting fails, the client must retry.
+        if let Ok((stream, _)) = listener.accept().await {
+            spawn(connection(
+                sim.clone(),
+                stream,
+                "http",
+                Some(machine.clone()),
+            ));
+        }
+    }
 }
 
 /// The network prefix for VMs that serve requests. All its addresses are local to this host.
@@ -222,11 +235,13 @@ fn spawn(work: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(work);
 }
 
-async fn connection<S>(sim: Arc<Sim>, stream: S, scheme: &'static str)
+/// `caller` is the VM that all requests come from.
+async fn connection<S>(sim: Arc<Sim>, stream: S, scheme: &'static str, caller: Option<String>)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let service = service_fn(move |request| handle_request(sim.clone(), scheme, request));
+    let service =
+        service_fn(move |request| handle_request(sim.clone(), scheme, caller.clone(), request));
     // Connection errors are for the client to handle.
     let _ = http1::Builder::new()
         .max_buf_size(LARGEST_HEAD)
@@ -249,6 +264,7 @@ impl std::error::Error for CutOff {}
 async fn handle_request(
     sim: Arc<Sim>,
     scheme: &str,
+    caller: Option<String>,
     request: hyper::Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, CutOff> {
     let (head, body) = request.into_parts();
@@ -267,6 +283,12 @@ async fn handle_request(
     for (name, value) in &head.headers {
         let value = String::from_utf8_lossy(value.as_bytes()).into_owned();
         request.headers.push((name.as_str().to_owned(), value));
+    }
+    if let Some(caller) = caller {
+        let wall = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let own = [(CALLER, caller), (WALL_CLOCK, wall.to_string())];
+        let own = own.map(|(name, value)| (name.to_owned(), value));
+        request.headers = own.into_iter().chain(request.headers).collect();
     }
     let host = request.header("host").unwrap_or("localhost").to_owned();
     request.base = format!("{scheme}://{host}");

@@ -52,6 +52,15 @@ impl Moment {
         format!("{}Z", &self.rfc3339()[..19])
     }
 
+    /// `01/05/26 08:00:00 -0000`, the format of attested documents.
+    #[must_use]
+    pub fn american(self) -> String {
+        let (year, month, day) = date(self.0 / DAY);
+        let (hour, minute, second) = time_of_day(self.0 % DAY);
+        let year = year % 100;
+        format!("{month:02}/{day:02}/{year:02} {hour:02}:{minute:02}:{second:02} -0000")
+    }
+
     /// `Mon, 05 Jan 2026 08:00:00 GMT`, the format of HTTP headers and Scheduled Events.
     #[must_use]
     pub fn rfc1123(self) -> String {

@@ -145,6 +145,9 @@ pub struct World {
     pub capacity: Capacity,
     /// Policies, purchase plans and past rejections.
     pub subscription: crate::subscription::SubscriptionRules,
+    /// Signs attested documents. Absent until a test asks for it.
+    pub(crate) authority: Option<crate::attestation::DocumentAuthority>,
+    pub(crate) leaks: crate::leaks::LeakSearch,
     pub(crate) agenda: BTreeMap<(Moment, u64), Due>,
     agenda_made: u64,
     /// Absent until the first measurement.
@@ -178,6 +181,8 @@ impl World {
             addresses: Addresses::default(),
             guests: Guests::default(),
             capacity: Capacity::default(),
+            authority: None,
+            leaks: Default::default(),
             agenda: BTreeMap::new(),
             agenda_made: 0,
             work_log: None,

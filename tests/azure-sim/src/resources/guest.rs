@@ -51,11 +51,35 @@ impl Guests {
         self.health.push(rule);
     }
 
-    /// Records the user data that a VM is created with.
-    pub(super) fn set_user_data(&mut self, machine: &str, encoded: &str) {
+    /// Records the user data of a VM, a set's model or an instance. An empty value removes it.
+    pub(super) fn set_user_data(&mut self, id: &str, encoded: &str) {
         let text = STANDARD.decode(encoded).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
-        self.given.insert(machine.to_ascii_lowercase(), text);
+        match text.is_empty() {
+            true => self.given.remove(&id.to_ascii_lowercase()),
+            false => self.given.insert(id.to_ascii_lowercase(), text),
+        };
+    }
+
+    /// Gives an instance the user data of its set's model.
+    pub(super) fn inherit_user_data(&mut self, set: &str, instance: &str) {
+        let encoded = STANDARD.encode(self.user_data_of(set).unwrap_or_default());
+        self.set_user_data(instance, &encoded);
+    }
+
+    /// Adds the user data to a body at `path`, if the read asks for it.
+    pub(super) fn show_user_data(&self, id: &str, expand: &str, path: &str, body: &mut Value) {
+        if let Some(data) = self.user_data_of(id)
+            && expand.eq_ignore_ascii_case("userData")
+        {
+            json::set(body, path, STANDARD.encode(data));
+        }
+    }
+
+    /// The user data of a VM, a set's model or an instance.
+    #[must_use]
+    pub fn user_data_of(&self, id: &str) -> Option<&str> {
+        self.given.get(&id.to_ascii_lowercase()).map(String::as_str)
     }
 
     /// The user data that each VM would read from its metadata service.

@@ -31,6 +31,8 @@ mod upgrade;
 
 pub(super) use instance::Instances;
 
+const USER_DATA: &str = "properties.virtualMachineProfile.userData";
+
 fn set(resource: &Resource) -> Option<&Set> {
     match &resource.state {
         State::Set(set) => Some(set),
@@ -141,9 +143,6 @@ impl Rules for Sets {
             let subscription = &call.target.subscription;
             capacity::admit(world, subscription, &place, &size, spot, more)?;
         }
-        if let Some(data) = json::text(&profile, "userData") {
-            world.guests.set_user_data(&call.target.id(), data);
-        }
         let wanted = |effect: &Effect| matches!(effect, Effect::Instances { .. });
         let doomed = world
             .faults
@@ -180,6 +179,12 @@ impl Rules for Sets {
         };
         if flexible::is(&resource.body) {
             return;
+        }
+        // A PUT is taken to replace the whole model, which is the worse case for clients.
+        let given = call.body().unwrap_or_default();
+        let replaced = (call.request.method == Method::Put).then_some("");
+        if let Some(data) = json::text(&given, USER_DATA).or(replaced) {
+            world.guests.set_user_data(&resource.id, data);
         }
         let wanted = json::number(&resource.body, "sku.capacity").unwrap_or_default();
         let have = members(world, &call.key).len() as u64;
@@ -255,7 +260,7 @@ impl Rules for Sets {
         }
     }
 
-    fn show(&self, world: &World, resource: &Resource, _expand: &str, body: &mut Value) {
+    fn show(&self, world: &World, resource: &Resource, expand: &str, body: &mut Value) {
         let Some(state) = set(resource) else {
             return;
         };
@@ -264,6 +269,9 @@ impl Rules for Sets {
         if flexible::is(&resource.body) {
             return;
         }
+        world
+            .guests
+            .show_user_data(&resource.id, expand, USER_DATA, body);
         // Individually deleted instances no longer count toward the capacity.
         let there = members(world, &resource.key()).len();
         if resource.operation.is_none() {
@@ -344,8 +352,8 @@ impl Rules for Sets {
             "deallocate" => (Deed::Power(Power::Deallocated), "deallocate"),
             "restart" => (Deed::Restart, "restart"),
             "redeploy" => (Deed::Restart, "redeploy"),
-            "reimageall" => (Deed::Restart, "reimageall"),
-            _ => (Deed::Restart, "reimage"),
+            "reimageall" => (Deed::Reimage, "reimageall"),
+            _ => (Deed::Reimage, "reimage"),
         };
         let row = format!("POST /virtualMachineScaleSets/{{}}/{row}");
         let charge = keys.len().max(1);

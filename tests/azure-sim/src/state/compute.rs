@@ -62,6 +62,8 @@ pub enum Deed {
     Power(Power),
     /// The instances restart.
     Restart,
+    /// The instances restart with a new disk from their own image.
+    Reimage,
 }
 
 /// The service's internal state for an instance.
@@ -74,6 +76,8 @@ pub struct Instance {
     pub(crate) power: Power,
     pub(crate) since: Moment,
     pub(crate) vm_id: String,
+    /// How often it got a new OS disk.
+    pub(crate) reimages: u64,
     /// The set's VM size when the instance was created or upgraded.
     pub(crate) size: String,
     pub(crate) spot: Option<String>,

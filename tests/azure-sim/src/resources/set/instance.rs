@@ -83,7 +83,9 @@ fn profile(of: &Resource, name: &str) -> Value {
     body
 }
 
-/// The instance properties that a write can change.
+const USER_DATA: &str = "properties.userData";
+
+/// The instance properties that a write can change, besides its user data.
 const WRITTEN: [&str; 2] = [
     "properties.protectionPolicy",
     "properties.networkProfileConfiguration",
@@ -112,6 +114,7 @@ pub(super) fn create_instance(world: &mut World, of: &Resource) {
         power: Power::Starting,
         since: now,
         vm_id,
+        reimages: 0,
         size: json::text(&of.body, "sku.name")
             .unwrap_or_default()
             .to_owned(),
@@ -121,6 +124,7 @@ pub(super) fn create_instance(world: &mut World, of: &Resource) {
     };
     let id = format!("{}/virtualMachines/{number}", of.id);
     world.addresses.assign(&id);
+    world.guests.inherit_user_data(&of.id, &id);
     world.store.insert(Resource {
         id,
         kind: Kind::Instance,
@@ -202,7 +206,12 @@ pub(super) fn upgrade(world: &mut World, key: &str) {
     instance.power = Power::Running;
     instance.reports = super::has_health(&of.body);
     let policy = json::at(&found.body, "properties.protectionPolicy").cloned();
-    found.body = profile(&of, &found.name);
+    let upgraded = profile(&of, &found.name);
+    // Only another image brings a new disk.
+    let image = "properties.storageProfile.imageReference";
+    instance.reimages += u64::from(json::at(&found.body, image) != json::at(&upgraded, image));
+    found.body = upgraded;
+    world.guests.inherit_user_data(&of.id, &found.id);
     if let Some(policy) = policy {
         json::set(&mut found.body, "properties.protectionPolicy", policy);
     }
@@ -267,8 +276,9 @@ pub(super) fn apply(world: &mut World, key: &str, deed: &Deed) {
                 instance.since = now;
             }
         }
-        Deed::Restart => {
+        Deed::Restart | Deed::Reimage => {
             if let Some(instance) = state_mut(world, key) {
+                instance.reimages += u64::from(matches!(deed, Deed::Reimage));
                 instance.power = Power::Running;
                 instance.since = now;
             }
@@ -320,6 +330,13 @@ impl Rules for Instances {
         Ok(old.state.clone())
     }
 
+    fn stored(&self, world: &mut World, call: &Call<'_>, _old: Option<&Resource>) {
+        let given = call.body().unwrap_or_default();
+        if let Some(data) = json::text(&given, USER_DATA) {
+            world.guests.set_user_data(&call.key, data);
+        }
+    }
+
     fn write_takes(&self, _fresh: bool, _method: Method) -> Option<&'static str> {
         Some("PUT /virtualMachineScaleSets/{}/virtualmachines/{}")
     }
@@ -358,6 +375,9 @@ impl Rules for Instances {
         for (name, value) in set {
             json::set(body, &format!("properties.{name}"), value);
         }
+        world
+            .guests
+            .show_user_data(&resource.id, expand, USER_DATA, body);
         if expand.eq_ignore_ascii_case("instanceView") {
             json::set(
                 body,
@@ -420,6 +440,7 @@ impl Rules for Instances {
         match act {
             Act::RunCommand(run) => return Ok(Some(run.output())),
             Act::Power(power) => apply(world, &operation.key, &Deed::Power(*power)),
+            Act::Restart { reimage: true } => apply(world, &operation.key, &Deed::Reimage),
             Act::Restart { .. } => apply(world, &operation.key, &Deed::Restart),
             _ => {}
         }
