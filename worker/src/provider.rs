@@ -266,6 +266,9 @@ pub struct OperationTarget {
     pub given: Option<Secret<String>>,
     /// The public identity document for a new machine, if its image has the guest daemon.
     pub identity: Option<String>,
+    /// The public settings of a new machine whose image has `app` but no guest daemon, as JSON.
+    /// Clouds without a metadata service ignore them.
+    pub settings: Option<String>,
 }
 
 /// Why a call failed, classified by how the caller can react.
@@ -438,7 +441,7 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
     async fn check_proof(
         &self,
         _instance: &InstanceObservation,
-        _binding: &[u8],
+        _binding: &oast_guest_protocol::SessionBinding,
         _proof: &oast_guest_protocol::InstanceProof,
     ) -> Result<(), ProviderError> {
         Err(ProviderError {

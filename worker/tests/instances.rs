@@ -423,6 +423,7 @@ fn target(operation: &str, id: usize) -> OperationTarget {
         held: false,
         given: None,
         identity: None,
+        settings: None,
     }
 }
 

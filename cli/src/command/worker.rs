@@ -106,7 +106,9 @@ fn token(said: &str) -> anyhow::Result<Secret<String>> {
     } else {
         text.push_str(said);
     }
-    match text.trim() {
+    // In an Azure VM's user data, the guest daemon's identity follows the token as a comment.
+    let token = text.split("\n#").next().unwrap_or_default();
+    match token.trim() {
         "" => bail!("the join token is empty: `oast operator worker-token create` makes one"),
         token => Ok(Secret::new(token.to_owned())),
     }

@@ -5,7 +5,8 @@
 //!   flexible   the farm creates one VM per instance; a new version gets a new VM
 //!   uniform    Azure creates the VMs from one model; a new version upgrades them in place
 //! inventory    polls the whole resource group, for all observers (inventory.rs)
-//! health       HTTP probes sent directly to the VMs (health.rs)
+//! health       HTTP or TCP probes sent directly to the VMs (health.rs)
+//! guest daemon its identity is in user data (user_data.rs); Azure attests its VM (proof.rs)
 //! quota        how many more VMs the subscription allows (quota.rs)
 //! log agent    Azure Monitor Agent and its rule, for `azure.logs` (log_agent.rs)
 //! ```
@@ -43,12 +44,14 @@ mod inventory;
 mod log_agent;
 mod machine;
 mod options;
+mod proof;
 mod quota;
 mod record;
 mod rejections;
 mod replacement;
 pub(crate) mod router;
 mod uniform;
+mod user_data;
 mod vm_model;
 
 use crate::gallery::copy_id;

@@ -155,7 +155,7 @@ impl AzureComponents {
     ) -> Result<AzureComponents, SettingsError> {
         let clock = process.clock.clone();
         let storage = oast_azure::blob::BlobAccess {
-            wire,
+            wire: wire.clone(),
             clock: clock.clone(),
             jitter: Arc::new(RandomJitter),
         };
@@ -193,6 +193,7 @@ impl AzureComponents {
             // Fleets serve traffic, so their calls must not wait behind bakes.
             fleets: FleetRouter::new(
                 &azure.prioritized(),
+                wire,
                 settings,
                 &clock,
                 &tasks,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
+use oast_azure::attestation::AttestationSettings;
 use oast_azure::compute::options::merge_tags;
 use oast_azure::transport::TrustStoreError;
 use oast_azure::{
@@ -63,6 +64,10 @@ pub struct AzureSettings {
     /// Additional CA certificates (PEM) to trust, for a TLS-inspecting proxy.
     #[serde(default)]
     pub authorities: Option<PathBuf>,
+    /// The certificates with which instances' attested documents are checked. Default: those of
+    /// the cloud.
+    #[serde(default)]
+    pub attestation: AttestationSettings,
     /// Polling interval for fleets. Default 10s, which is close to Azure's rate limit.
     #[serde(default = "look_every")]
     pub look_every: TimeSpan,
@@ -135,6 +140,9 @@ pub enum SettingsError {
         #[source]
         err: std::io::Error,
     },
+    /// A file of `attestation`.
+    #[error("use azure.attestation")]
+    Attestation(#[source] oast_tls::FileError),
     /// TLS.
     #[error("prepare connections to Azure")]
     Pool(#[from] TrustStoreError),

@@ -261,9 +261,10 @@ impl Bench {
         SetSpec {
             name: format!("{fleet}--web"),
             fleet: fleet.to_owned(),
-            listen: "20.0.0.1:80".parse().expect("an address"),
+            listen: "20.0.0.1:80".parse().ok(),
             service_port: self.port,
             health: HealthCheck {
+                port: None,
                 options: Default::default(),
                 path: "/".to_owned(),
                 status: 200,
@@ -402,6 +403,8 @@ async fn two_teams_with_the_same_names_share_no_azure_resource() {
             if_match: None,
             held: false,
             given: None,
+            identity: None,
+            settings: None,
         };
         provider.create(&target, &image).await.expect("an instance");
         images.push((key, image));
@@ -472,6 +475,8 @@ async fn machines_are_what_their_image_needs() {
             if_match: None,
             held: false,
             given: None,
+            identity: None,
+            settings: None,
         };
         let made = provider.create(&target, &image).await;
         made.expect("Azure takes it");
@@ -536,6 +541,8 @@ async fn a_version_that_is_not_in_the_region_is_refused_with_the_way_out() {
         if_match: None,
         held: false,
         given: None,
+        identity: None,
+        settings: None,
     };
     let refused = provider
         .create(&target, &image)

@@ -111,6 +111,7 @@ struct KnownCloud {
     monitor_audience: &'static str,
     vault_audience: &'static str,
     analytics: &'static str,
+    signer: &'static str,
 }
 
 const CLOUDS: [KnownCloud; 3] = [
@@ -122,6 +123,7 @@ const CLOUDS: [KnownCloud; 3] = [
         monitor_audience: "https://monitor.azure.com",
         vault_audience: "https://vault.azure.net",
         analytics: "https://api.loganalytics.io",
+        signer: "metadata.azure.com",
     },
     KnownCloud {
         name: "us-government",
@@ -131,6 +133,7 @@ const CLOUDS: [KnownCloud; 3] = [
         monitor_audience: "https://monitor.azure.us",
         vault_audience: "https://vault.usgovcloudapi.net",
         analytics: "https://api.loganalytics.us",
+        signer: "metadata.azure.us",
     },
     KnownCloud {
         name: "china",
@@ -140,6 +143,7 @@ const CLOUDS: [KnownCloud; 3] = [
         monitor_audience: "https://monitor.azure.cn",
         vault_audience: "https://vault.azure.cn",
         analytics: "https://api.loganalytics.azure.cn",
+        signer: "metadata.azure.cn",
     },
 ];
 
@@ -147,6 +151,12 @@ const CLOUDS: [KnownCloud; 3] = [
 const STORAGE_AUDIENCE: &str = "https://storage.azure.com";
 
 impl CloudSettings {
+    /// The host name in the certificates that sign this cloud's attested documents.
+    pub(crate) fn signer(&self) -> &'static str {
+        let is_named = |known: &&KnownCloud| Some(known.name) == self.name.as_deref();
+        CLOUDS.iter().find(is_named).unwrap_or(&CLOUDS[0]).signer
+    }
+
     /// Resolves the settings to endpoints.
     ///
     /// # Errors

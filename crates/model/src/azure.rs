@@ -18,6 +18,7 @@ pub mod route;
 pub mod rules;
 #[cfg(test)]
 mod tests;
+pub mod user_data;
 
 /// Whether a value is left out of files and stored records.
 pub fn is_unset<T: Default + PartialEq>(value: &T) -> bool {

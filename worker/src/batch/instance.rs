@@ -169,6 +169,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .cloned()
                 .map(Secret::new),
             identity: None,
+            settings: None,
         }
     }
 

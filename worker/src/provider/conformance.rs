@@ -82,6 +82,7 @@ impl ConformanceSuite<'_> {
             held: false,
             given: None,
             identity: None,
+            settings: None,
         }
     }
 

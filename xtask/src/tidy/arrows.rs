@@ -107,6 +107,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "oast-disk",
             "oast-azure",
             "oast-azure-sim",
+            "oast-guest-protocol",
+            "oast-tls",
             "oast-worker",
             "oast-proto",
             "oast-artifacts",
@@ -171,7 +173,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     // The simulated cloud is for its tests.
     (
         "oast-azure",
-        &["oast-http", "oast-daemon", "oast-model", "oast-azure-sim"],
+        &[
+            "oast-http",
+            "oast-tls",
+            "oast-daemon",
+            "oast-model",
+            "oast-azure-sim",
+        ],
     ),
     ("oast-azure-sim", &[]),
     ("xtask", &[]),

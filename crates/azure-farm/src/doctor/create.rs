@@ -628,13 +628,14 @@ impl CheckRun<'_> {
         image: &ImageRef,
     ) -> Result<(), AttemptError> {
         let (name, settings) = (self.check.name(&index.to_string()), &self.check.settings);
-        // The image serves nothing, so the address and the health check are recorded but not used.
+        // The image serves nothing, so the health check is recorded but not used.
         let spec = SetSpec {
             name: name.clone(),
             fleet: name,
-            listen: ([0, 0, 0, 0], 0).into(),
+            listen: None,
             service_port: 0,
             health: HealthCheck {
+                port: None,
                 options: Default::default(),
                 path: "/".to_owned(),
                 status: 200,
@@ -698,6 +699,8 @@ impl CheckRun<'_> {
             // A fleet's pools carry production traffic.
             held: true,
             given: None,
+            identity: None,
+            settings: None,
         };
         let instance = fleets.create(&target, image).await?;
         Ok((instance.phase, instance.note))

@@ -25,9 +25,9 @@ pub async fn examine_fleets(
     clock: &SharedClock,
 ) -> Result<Vec<PreflightFinding>, SettingsError> {
     let settings = AzureSettings::read(table)?;
-    let (azure, _) = crate::client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
+    let (azure, wire) = crate::client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
     let tasks = TaskRegistry::new(clock.clone(), Default::default());
-    let router = FleetRouter::new(&azure, &settings, clock, &tasks, &Default::default())?;
+    let router = FleetRouter::new(&azure, wire, &settings, clock, &tasks, &Default::default())?;
     let mut all = Vec::new();
     for fleet in fleets {
         let Some(examined) = router.examine(fleet).await else {

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use oast_azure::compute::{network, pools};
+use oast_guest_protocol::HEALTH_PORT;
+use oast_model::azure::is_unset;
 use oast_model::fleet::FleetFinding;
-use oast_model::resource::{AzureInstances, FleetSpec, OrchestrationMode};
+use oast_model::resource::{AzureInstances, FleetSpec, HealthProbe, OrchestrationMode};
 use oast_worker::fleet::cloud_set;
 use oast_worker::provider::FleetExamination;
 
@@ -13,7 +15,7 @@ use super::inventory::{ObservedSet, SetSelector};
 use super::router::FleetRouter;
 use super::{ProviderInner, ProviderResult};
 use crate::readiness::access::{NeededAccess, OF_POOLS};
-use crate::readiness::inbound::{GROUP_KEY, SetNetwork, pools_by_key};
+use crate::readiness::inbound::{DaemonUse, GROUP_KEY, SetNetwork, pools_by_key};
 use crate::readiness::quota::InstanceDemand;
 
 /// A fleet is examined again after this many polling intervals, and at most this often.
@@ -21,6 +23,14 @@ const POLLS: u32 = 12;
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// The longest interval while a finding blocks. A new rollout waits for about two of them.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(10);
+
+const SET_WRITE: &str = "Microsoft.Compute/virtualMachineScaleSets/write";
+/// The actions for the VMs of a Flexible set.
+const OF_MACHINES: [&str; 3] = [
+    "Microsoft.Compute/virtualMachines/write",
+    "Microsoft.Compute/virtualMachines/delete",
+    "Microsoft.Network/networkInterfaces/write",
+];
 
 /// A set that exists, with the resource group that holds it.
 struct FoundSet<'a> {
@@ -113,17 +123,35 @@ impl FleetRouter {
                 azure,
                 region,
                 group,
-                port: fleet.serve.port,
+                port: fleet.served_port(),
+                health_port: match fleet.probe() {
+                    HealthProbe::Http(_) => fleet.instance_port().unwrap_or(HEALTH_PORT),
+                    HealthProbe::Tcp(port) => port,
+                    HealthProbe::Daemon => HEALTH_PORT,
+                },
+                daemon: daemon_use(fleet),
             };
             findings.extend(checks.inbound(&network).await);
             needs(home, &network, found.as_ref(), &mut needed);
             let demand = demands.entry(region).or_default();
+            // Hooks and jobs run in the region of the first set.
+            demand.runs_commands |= runs_commands(fleet) && set.name == fleet.sets[0].name;
             demand.wanted += u64::from(set.count);
             demand.existing += found.as_ref().map_or(0, |found| found.instances as u64);
         }
         // An adopted Uniform set keeps its own identity.
         if !(azure.adopt && azure.orchestration == OrchestrationMode::Uniform) {
             findings.extend(checks.references(azure).await);
+        }
+        if runs_commands(fleet) {
+            let actions = [
+                SET_WRITE,
+                "Microsoft.Compute/virtualMachineScaleSets/delete",
+            ];
+            let key = "`hooks` and `jobs`";
+            needed.add(key, &home.scope.path(), &actions);
+            needed.add(key, &home.scope.path(), &OF_MACHINES);
+            needed.refer_to("`azure.subnet`", &azure.subnet);
         }
         findings.extend(checks.access(&needed).await);
         for (region, demand) in demands {
@@ -165,6 +193,21 @@ impl FleetRouter {
     }
 }
 
+fn runs_commands(fleet: &FleetSpec) -> bool {
+    !is_unset(&fleet.hooks) || !fleet.jobs.is_empty()
+}
+
+fn daemon_use(fleet: &FleetSpec) -> DaemonUse {
+    let checks_daemon = matches!(fleet.probe(), HealthProbe::Daemon);
+    if checks_daemon || runs_commands(fleet) || !fleet.services.is_empty() {
+        DaemonUse::Required
+    } else if fleet.settings.is_empty() {
+        DaemonUse::Unknown
+    } else {
+        DaemonUse::Likely
+    }
+}
+
 /// Adds the actions without which a rollout to a set fails.
 fn needs(
     home: &ProviderInner,
@@ -181,25 +224,24 @@ fn needs(
         |found| scope.compute("virtualMachineScaleSets", &found.set.name),
     );
     let group_key = "`azure.group` or `azure.adopt_groups` of the workers";
-    needed.add(
-        group_key,
-        &set,
-        &["Microsoft.Compute/virtualMachineScaleSets/write"],
-    );
+    needed.add(group_key, &set, &[SET_WRITE]);
     let is_flexible = azure.orchestration == OrchestrationMode::Flexible;
     if is_flexible {
-        let actions = [
-            "Microsoft.Compute/virtualMachines/write",
-            "Microsoft.Compute/virtualMachines/delete",
-            "Microsoft.Network/networkInterfaces/write",
-        ];
-        needed.add(group_key, &scope.path(), &actions);
+        needed.add(group_key, &scope.path(), &OF_MACHINES);
     } else {
         needed.add(
             group_key,
             &set,
             &["Microsoft.Compute/virtualMachineScaleSets/manualUpgrade/action"],
         );
+    }
+    if !is_flexible && network.daemon != DaemonUse::Unknown {
+        // A change of settings reimages an instance, after updating its user data if necessary.
+        let actions = [
+            "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/reimage/action",
+            "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/write",
+        ];
+        needed.add(group_key, &set, &actions);
     }
     if let Some(logs) = &azure.options.logs {
         let read = ["Microsoft.Insights/dataCollectionRules/read"];

@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use oast_azure::compute::interfaces::NetworkInterface;
 use oast_azure::compute::{machines, options, sets};
 use oast_azure::{ArmCall, ArmName};
+use oast_daemon::secret::Secret;
 use oast_model::azure::route::CopyRoute;
 use oast_model::cleanup::route_of_copy;
 use oast_worker::provider::{
@@ -27,6 +28,7 @@ use super::inventory::ObservedSet;
 use super::machine::{self, FleetMachine};
 use super::options::digest;
 use super::replacement::{is_freeing_quota, wait_for_deletion};
+use super::user_data::{UserData, line_for};
 use super::{
     BackEnd, CALL, DesiredSet, ProviderInner, ProviderResult, describe_action,
     explain_missing_image, instance_not_found,
@@ -103,7 +105,7 @@ impl FlexibleSet<'_> {
         SetObservation {
             name: set.name.to_string(),
             etag: set.etag.clone(),
-            address: Some(set.record.listen),
+            address: set.record.listen,
             // Azure never creates VMs on its own.
             model: None,
             problem: None,
@@ -262,6 +264,16 @@ impl FlexibleSet<'_> {
         let mut vm = definition::instance_options(&traits, &known.fleet.vm);
         if known.fleet.logs.is_some() {
             self.0.make_room_for_logs(&image, &mut vm).await?;
+        }
+        if let Some(line) = line_for(plan.target) {
+            let own = vm.user_data.take();
+            let token = plan
+                .target
+                .given
+                .as_ref()
+                .map(|token| token.expose().as_str());
+            let all = UserData::of_text(token.or(own.as_deref())).with_line(Some(&line), &doing)?;
+            wanted.user_data = Some(Secret::new(String::from_utf8_lossy(&all).into_owned()));
         }
         let call = wanted.put(scope, &name).map(|call| {
             let call = options::machine(call, &vm, traits.plan.as_ref());

@@ -1,4 +1,4 @@
-//! HTTP health probes against the VMs' private addresses.
+//! HTTP and TCP health probes against the VMs' private addresses.
 //!
 //! The probe matches the local cloud's and needs no VM extension or Azure call. The worker must be
 //! able to reach the fleet's network.
@@ -9,9 +9,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use oast_daemon::clock::SharedClock;
+use oast_daemon::clock::{SharedClock, timeout};
 use oast_worker::probe::{self, InstanceProbe};
 use oast_worker::provider::ProviderHealth;
+use tokio::net::TcpStream;
 
 use super::record::SetTags;
 
@@ -90,8 +91,20 @@ impl HealthProbes {
             let Some(address) = one.at else {
                 return Err("it has no address yet".to_owned());
             };
+            if check.path.is_empty() {
+                return match timeout(&*self.clock, check.timeout, TcpStream::connect(address)).await
+                {
+                    Ok(connected) => connected
+                        .map(drop)
+                        .map_err(|err| format!("{address}: {err}")),
+                    Err(_) => Err(format!(
+                        "no connection to {address} within {:?}",
+                        check.timeout
+                    )),
+                };
+            }
             let request = InstanceProbe {
-                port: one.record.port,
+                port: address.port(),
                 path: &check.path,
                 options: &check.options,
                 instance_name: Some(&one.name),
@@ -141,5 +154,36 @@ impl ProbeState {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oast_daemon::clock::SystemClock;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+    use crate::fleet::record::tests::record;
+
+    #[tokio::test]
+    async fn without_a_path_an_accepted_connection_is_enough() {
+        let mut record = record();
+        let check = &mut record.health;
+        (check.path, check.interval) = (String::new(), Duration::ZERO);
+        (check.timeout, check.healthy_after, check.unhealthy_after) = (FORGOTTEN, 1, 1);
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let target = ProbeTarget {
+            name: "vm".to_owned(),
+            record: &record,
+            at: socket.local_addr().ok(),
+            runs: true,
+        };
+        let probes = HealthProbes::new(SystemClock::shared());
+        probes.probe_due(vec![target.clone()]).await;
+        assert_eq!(probes.health_of("vm", true).0, ProviderHealth::Unhealthy);
+        let _listener = socket.listen(1).unwrap();
+        probes.probe_due(vec![target]).await;
+        assert_eq!(probes.health_of("vm", true).0, ProviderHealth::Healthy);
     }
 }

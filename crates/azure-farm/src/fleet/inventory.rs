@@ -381,7 +381,7 @@ impl InventoryCache {
         let began = self.clock.monotonic();
         let (azure, scope) = (&self.azure, &self.scope);
         let (body, machines, interfaces) = (
-            sets::get(scope, set)?,
+            sets::get_with_user_data(scope, set)?,
             instances::list(scope, set)?,
             interfaces::of_set(scope, set),
         );

@@ -25,10 +25,10 @@ use serde_json::Value;
 
 use super::extensions::{INSTALLED, REJECTED, REQUIRED_TAG, RESULT_TAG};
 use super::health::ProbeTarget;
-use super::host_name;
 use super::inventory::ObservedSet;
 use super::record::{SetTags, join_words, split};
 use super::rejections::is_image_fault;
+use super::{host_name, proof};
 
 const SLOT: &str = "oast-instance";
 const OPERATION: &str = "oast-operation";
@@ -80,6 +80,8 @@ pub(super) fn adopted_tags(slot: usize, id: &str) -> BTreeMap<String, String> {
 #[derive(Clone, Debug)]
 pub(super) struct FleetMachine {
     pub(super) name: ArmName,
+    /// The ID in its attested documents.
+    vm_id: Option<String>,
     /// The instance's id in its set.
     pub(super) slot: String,
     /// Mark of the operation that created this VM.
@@ -118,6 +120,7 @@ impl FleetMachine {
         let id = text("/id")?.to_ascii_lowercase();
         Some(FleetMachine {
             name: ArmName::new(text("/name")?).ok()?,
+            vm_id: text("/properties/vmId").map(str::to_owned),
             slot: tag(SLOT)?.to_owned(),
             operation: tag(OPERATION)?.to_owned(),
             before: split(tag(BEFORE)?).map(str::to_owned).collect(),
@@ -310,7 +313,7 @@ impl FleetMachine {
         ProbeTarget {
             name: self.name.to_string(),
             record,
-            at: self.address(record.port),
+            at: self.address(record.health_port()),
             runs: self.is_running(),
         }
     }
@@ -353,7 +356,9 @@ impl FleetMachine {
         }
         let out = self.out_of_rotation_since();
         let drained = |since: Timestamp| now.since(since) >= record.drain;
+        let address = self.interface.as_ref().and_then(NetworkInterface::address);
         InstanceObservation {
+            daemon: proof::endpoint(address, self.vm_id.as_deref()).filter(|_| self.is_running()),
             set: set.to_string(),
             id: self.slot.clone(),
             etag: self.etag(),
@@ -491,6 +496,7 @@ impl MachineRequest<'_> {
     pub(super) fn pending_machine(&self, name: &ArmName, image: String) -> FleetMachine {
         FleetMachine {
             name: name.clone(),
+            vm_id: None,
             slot: self.target.id.clone(),
             operation: self.mark(),
             before: self.before.clone(),

@@ -19,9 +19,11 @@ pub(super) const TAG_MAX: usize = 256;
 const ENDED_MAX: usize = 18;
 
 const FLEET: &str = "oast-fleet";
+/// Empty if the set has no load balancer.
 const LISTEN: &str = "oast-listen";
 const PORT: &str = "oast-port";
 const PAGE: &str = "oast-health-page";
+/// Five numbers, and the checked port if it is not the served one.
 const HEALTH: &str = "oast-health";
 /// The health check's [`ProbeOptions`] as JSON; absent or empty for the defaults.
 const PROBE: &str = "oast-health-request";
@@ -46,7 +48,7 @@ pub(super) const LOGS: &str = "oast-logs";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SetTags {
     pub(super) fleet: String,
-    pub(super) listen: SocketAddr,
+    pub(super) listen: Option<SocketAddr>,
     pub(super) port: u16,
     pub(super) health: HealthCheck,
     pub(super) drain: Duration,
@@ -113,6 +115,11 @@ impl SetTags {
             .collect()
     }
 
+    /// The port of the health check.
+    pub(super) fn health_port(&self) -> u16 {
+        self.health.port.unwrap_or(self.port)
+    }
+
     /// Whether the set uses Uniform orchestration, in which Azure creates the VMs.
     pub(super) fn is_uniform(&self) -> bool {
         self.machines.orchestration == OrchestrationMode::Uniform
@@ -144,13 +151,16 @@ impl SetTags {
             u128::from(check.healthy_after),
             u128::from(check.unhealthy_after),
         ];
+        let health = health.into_iter().chain(check.port.map(u128::from));
+        let health: Vec<String> = health.map(|number| number.to_string()).collect();
+        let listen = self.listen.map(|address| address.to_string());
         let zones = self.machines.zones.iter().map(u8::to_string);
         let all = [
             (FLEET, self.fleet.clone()),
-            (LISTEN, self.listen.to_string()),
+            (LISTEN, listen.unwrap_or_default()),
             (PORT, self.port.to_string()),
             (PAGE, check.path.clone()),
-            (HEALTH, health.map(|number| number.to_string()).join(" ")),
+            (HEALTH, health.join(" ")),
             (DRAIN, self.drain.as_millis().to_string()),
             (SIZE, self.machines.size.clone()),
             (SUBNET, self.machines.subnet.clone()),
@@ -194,7 +204,7 @@ impl SetTags {
         let health: Vec<u64> = split(text(HEALTH)?)
             .map_while(|one| one.parse().ok())
             .collect();
-        let [status, interval, timeout, healthy, unhealthy] = health[..] else {
+        let [status, interval, timeout, healthy, unhealthy, ref port @ ..] = health[..] else {
             return None;
         };
         let id = |name: &str| text(name).filter(|id| !id.is_empty()).map(str::to_owned);
@@ -204,9 +214,10 @@ impl SetTags {
             options_digest: options.trim_end_matches(ADMIN_STATE).trim().to_owned(),
             logs_rule: id(LOGS),
             fleet: text(FLEET)?.to_owned(),
-            listen: text(LISTEN)?.parse().ok()?,
+            listen: text(LISTEN)?.parse().ok(),
             port: text(PORT)?.parse().ok()?,
             health: HealthCheck {
+                port: port.first().and_then(|port| u16::try_from(*port).ok()),
                 path: text(PAGE)?.to_owned(),
                 status: u16::try_from(status).ok()?,
                 options: text(PROBE)
@@ -270,17 +281,18 @@ pub(super) fn join_words<'w>(words: impl Iterator<Item = &'w String>) -> String 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn record() -> SetTags {
+    pub(in crate::fleet) fn record() -> SetTags {
         SetTags {
             options_digest: "0a".to_owned(),
             logs_rule: Some("/subscriptions/s/dataCollectionRules/r".to_owned()),
             fleet: "web".to_owned(),
-            listen: "20.0.0.1:80".parse().expect("an address"),
+            listen: "20.0.0.1:80".parse().ok(),
             port: 8080,
             health: HealthCheck {
+                port: None,
                 path: "/healthz".to_owned(),
                 status: 200,
                 options: ProbeOptions {
@@ -338,6 +350,15 @@ mod tests {
         record().write(&mut tags, &plain.ended);
         plain.write(&mut tags, &plain.ended);
         assert_eq!(SetTags::read(&tags), Some(plain));
+    }
+
+    #[test]
+    fn a_set_needs_no_address_and_may_check_another_port() {
+        let mut record = record();
+        (record.listen, record.health.port) = (None, Some(918));
+        let mut tags = BTreeMap::new();
+        record.write(&mut tags, &record.ended);
+        assert_eq!(SetTags::read(&tags), Some(record));
     }
 
     #[test]

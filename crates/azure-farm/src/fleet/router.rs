@@ -3,11 +3,15 @@
 //! The farm calls a set `FLEET--SET`. An adopted set keeps its own name and group, so calls and
 //! observations are translated here and the back ends see Azure's names only.
 
+use std::sync::Arc;
+
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use oast_azure::{AzureClient, ErrorClass};
+use oast_azure::attestation::AttestationVerifier;
+use oast_azure::{AzureClient, ErrorClass, SharedWire};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
+use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_model::resource::FleetSpec;
 use oast_worker::provider::{
     ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceObservation,
@@ -16,16 +20,21 @@ use oast_worker::provider::{
 
 use super::adoption::TEAM;
 use super::inventory::ObservedSet;
+use super::proof::ProofChecks;
 use super::{AzureProvider, ProviderResult};
 use crate::owner::FarmOwner;
 use crate::refusal::provider_error;
 use crate::settings::{AzureSettings, SettingsError};
+
+/// How the names of the sets for hooks and jobs begin.
+const COMMAND_SET: &str = "cmd-";
 
 /// Runs fleets in the farm's resource group and in the groups of adopted sets.
 #[derive(Clone, Debug)]
 pub struct FleetRouter {
     /// The farm's own group comes first.
     groups: Vec<AzureProvider>,
+    proofs: Arc<ProofChecks>,
 }
 
 /// The part of a fleet that is in one resource group.
@@ -39,6 +48,7 @@ struct GroupView {
 impl FleetRouter {
     pub(crate) fn new(
         azure: &AzureClient,
+        wire: SharedWire,
         settings: &AzureSettings,
         clock: &SharedClock,
         tasks: &TaskRegistry,
@@ -59,7 +69,13 @@ impl FleetRouter {
             .into_iter()
             .map(open)
             .collect::<Result<_, _>>()?;
-        Ok(FleetRouter { groups })
+        let verifier =
+            AttestationVerifier::new(&settings.attestation, &settings.cloud, wire, clock.clone());
+        let proofs = Arc::new(ProofChecks {
+            verifier: verifier.map_err(SettingsError::Attestation)?,
+            subscription: settings.subscription.clone(),
+        });
+        Ok(FleetRouter { groups, proofs })
     }
 
     pub(super) fn home(&self) -> &AzureProvider {
@@ -150,7 +166,8 @@ async fn translate(
         let alias = found.and_then(ObservedSet::adopted_as);
         match alias {
             Some(alias) => rename(set, alias),
-            None => complete |= is_home && found.is_some(),
+            // The temporary sets of commands are in the farm's group even if the fleet is not.
+            None => complete |= is_home && found.is_some() && !set.name.starts_with(COMMAND_SET),
         }
         is_home || alias.is_some()
     });
@@ -313,5 +330,14 @@ impl FleetProvider for FleetRouter {
 
     async fn prefetch(&self, image: &ImageRef) -> ProviderResult<()> {
         self.home().prefetch(image).await
+    }
+
+    async fn check_proof(
+        &self,
+        instance: &InstanceObservation,
+        binding: &SessionBinding,
+        proof: &InstanceProof,
+    ) -> ProviderResult<()> {
+        self.proofs.check(instance, binding, proof).await
     }
 }

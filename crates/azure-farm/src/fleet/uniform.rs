@@ -5,7 +5,7 @@
 //! set's tags   each instance's Azure id and last operation (instance_table.rs)
 //! members      the observed VMs, mapped to instances (members.rs)
 //! writes       concurrent changes share one tag write and one VM call (write_batcher.rs)
-//! model        has the most recently requested image, and no load balancer pool
+//! model        has the most recently requested image with its user data, and no load balancer pool
 //! ```
 //!
 //! VMs that Azure creates therefore get no traffic until the farm admits them. Instances are
@@ -29,10 +29,11 @@ use serde_json::json;
 use super::inventory::ObservedSet;
 use super::machine::{USER, as_rejection, login};
 use super::rejections::{into_final, is_image_fault};
+use super::user_data::{UserData, line_for};
 use super::vm_model::STANDARD;
 use super::{
     DesiredSet, ProviderInner, ProviderResult, describe_action, explain_missing_image, host_name,
-    instance_not_found,
+    instance_not_found, proof,
 };
 use crate::refusal::{BUSY, provider_error};
 use crate::{definition, owner};
@@ -49,6 +50,7 @@ mod adopt;
 mod backend;
 mod instance_table;
 mod members;
+mod reimage;
 pub(super) mod write_batcher;
 
 /// How long a writer waits to batch further writes.
@@ -62,6 +64,8 @@ const MAKING: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct TableOperation {
     order: RowRequest,
+    /// The line of user data for a new disk.
+    line: Option<String>,
     doing: String,
 }
 
@@ -165,6 +169,11 @@ pub(super) async fn put(
             .make_room_for_logs(&model.image, &mut fleet.vm)
             .await?;
     }
+    // The model keeps its image, and so the line that belongs to it.
+    if let Some(line) = known.as_ref().and_then(|members| members.user_data.line()) {
+        let all = UserData::of_text(fleet.vm.user_data.as_deref()).with_line(Some(line), &doing)?;
+        fleet.vm.user_data = Some(String::from_utf8_lossy(&all).into_owned());
+    }
     let call = options::uniform_set(call, &fleet, traits.plan.as_ref());
     let known = known.as_ref().map(|members| &members.set);
     let made = inner.put(known, call, MAKING, &doing).await;
@@ -209,7 +218,7 @@ impl UniformSet<'_> {
         SetObservation {
             name: members.set.name.to_string(),
             etag: members.set.etag.clone(),
-            address: Some(record.listen),
+            address: record.listen,
             model: members.table.images.first().cloned(),
             problem: None,
             instances: cells
@@ -254,7 +263,9 @@ impl UniformSet<'_> {
             |time| time >= record.drain && (record.drains_by_admin_state() || in_pools(&[]));
         let etag = instance_table::etag(slot, cell);
         let rejection = self.inner.rejection(&members.set.name, &etag);
+        let running = member.filter(|_| phase == ProvisioningPhase::Running);
         Some(InstanceObservation {
+            daemon: running.and_then(|one| proof::endpoint(one.address, one.seen.vm_id.as_deref())),
             set: members.set.name.to_string(),
             id: slot.to_string(),
             etag,
@@ -503,6 +514,7 @@ impl UniformSet<'_> {
                 if_match: target.if_match.clone(),
                 row_operation,
             },
+            line: line_for(target),
             doing: describe_action(target, verb),
         };
         let batcher = self.inner.batchers.batcher_for(&self.set.name);
@@ -527,11 +539,19 @@ impl UniformSet<'_> {
             let mut draft =
                 TableDraft::new(members.table.clone(), &members.standings, members.busy);
             let mut noted = Vec::new();
+            let mut line = members.user_data.line().map(str::to_owned);
             for (pending, tell) in errands {
-                let recorded = match members.delays(&pending.order) {
+                let order = &pending.order;
+                let before = draft.table.cells.get(&order.slot).copied();
+                let recorded = match self.needs_reimage(&members, order) {
                     true => Err(RowRejection::Busy),
-                    false => draft.record_operation(&pending.order),
+                    false => draft.record_operation(order),
                 };
+                // A repeated operation may be older than the model's user data.
+                let is_new = draft.table.cells.get(&order.slot) != before.as_ref();
+                if recorded.is_ok() && is_new && draft.boots_model(&order.row_operation) {
+                    line.clone_from(&pending.line);
+                }
                 match recorded {
                     Ok(()) => noted.push((pending, tell)),
                     Err(refusal) => {
@@ -543,7 +563,7 @@ impl UniformSet<'_> {
             if noted.is_empty() {
                 return;
             }
-            match self.commit_draft(&members, &draft).await {
+            match self.commit_draft(&members, &draft, line.as_deref()).await {
                 Ok(()) => {
                     let next = SetMembers {
                         table: draft.table,
@@ -575,11 +595,23 @@ impl UniformSet<'_> {
         });
     }
 
+    /// Whether an upgrade was requested for an instance that has got the image since. The caller's
+    /// next attempt reimages it.
+    fn needs_reimage(&self, members: &SetMembers, order: &RowRequest) -> bool {
+        let RowOperation::Replace { image } = &order.row_operation else {
+            return false;
+        };
+        let found = self.member_with(members, order.slot, image);
+        found.is_some_and(|(row, _)| row.mark != order.mark)
+    }
+
     /// Writes a draft if it has changes, on condition that the set is unchanged since it was read.
+    /// `line` is the farm's part of the model's user data.
     async fn commit_draft(
         &self,
         members: &SetMembers,
         draft: &TableDraft<'_>,
+        line: Option<&str>,
     ) -> ProviderResult<()> {
         let (inner, set) = (self.inner, &members.set);
         let doing = format!("write scale set {}", set.name);
@@ -604,7 +636,10 @@ impl UniformSet<'_> {
             None => None,
         };
         let growth = draft.growth();
+        let current = &members.user_data;
+        let user_data = (current.line() != line).then(|| current.with_line(line, &doing));
         let change = sets::UniformPatch {
+            user_data: user_data.transpose()?,
             tags: Some(json!(tags)),
             capacity: (growth > 0).then(|| (members.size.clone(), members.capacity + growth)),
             image: image.filter(|id| !id.eq_ignore_ascii_case(&members.model)),
@@ -632,11 +667,6 @@ impl UniformSet<'_> {
                 {
                     upgraded.clone()
                 }
-                (RowOperation::Replace { .. }, Some(cell))
-                    if cell.way == InstanceTransition::Starting =>
-                {
-                    self.restart_worker(&members, cell).await
-                }
                 (RowOperation::Leave | RowOperation::Join, Some(cell)) => {
                     self.join_or_leave(&members, cell).await
                 }
@@ -652,23 +682,6 @@ impl UniformSet<'_> {
             });
         });
         join_all(all).await;
-    }
-
-    async fn restart_worker(
-        &self,
-        members: &SetMembers,
-        cell: &InstanceRow,
-    ) -> Result<(), AzureError> {
-        let Some(member) = members.member(cell) else {
-            return Ok(());
-        };
-        let id = ArmName::new(&*member.seen.id)?;
-        self.start_operation(instances::reimage(
-            &self.inner.scope,
-            &members.set.name,
-            &id,
-        ))
-        .await
     }
 
     /// Submits an operation and returns the instance's resulting state.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use oast_azure::compute::galleries::normalize_region;
 use oast_azure::compute::{network, pools};
+use oast_guest_protocol::DAEMON_PORT;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::AzureInstances;
 use serde_json::Value;
@@ -26,8 +27,20 @@ pub(crate) struct SetNetwork<'a> {
     pub(crate) region: &'a str,
     /// The security group that its new instances get.
     pub(crate) group: Option<&'a str>,
-    /// The port on which instances serve and workers check their health.
-    pub(crate) port: u16,
+    /// The port on which instances serve.
+    pub(crate) port: Option<u16>,
+    /// The port on which workers check their health.
+    pub(crate) health_port: u16,
+    pub(crate) daemon: DaemonUse,
+}
+
+/// What a fleet's keys say about the guest daemon. Whether it runs depends on the version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DaemonUse {
+    Unknown,
+    /// The fleet has settings, which need the daemon unless it runs Windows.
+    Likely,
+    Required,
 }
 
 /// The security groups on the way to an instance.
@@ -199,7 +212,7 @@ impl ReadinessChecks {
                 Some(owner) if !pools::is_gateway(pool) => {
                     findings.extend(misplaced(&owner, set.region, key));
                     findings.extend(unused(&owner, pool, key));
-                    findings.extend(other_port(&owner, pool, set.port));
+                    findings.extend(set.port.and_then(|port| other_port(&owner, pool, port)));
                     may_deliver |= groups.judge_pool(&owner, pool, &mut closed);
                 }
                 _ => may_deliver = true,
@@ -213,7 +226,7 @@ impl ReadinessChecks {
         let health = groups.denial(Traffic {
             source: TrafficSource::Network,
             protocol: "Tcp",
-            port: set.port.into(),
+            port: set.health_port.into(),
         });
         findings.extend(health.map(|(problem, fix)| {
             FleetFinding::warning(
@@ -221,6 +234,20 @@ impl ReadinessChecks {
                 fix,
             )
         }));
+        let daemon = groups.denial(Traffic {
+            source: TrafficSource::Network,
+            protocol: "Tcp",
+            port: DAEMON_PORT.into(),
+        });
+        if let Some((problem, fix)) = daemon.filter(|_| set.daemon != DaemonUse::Unknown) {
+            findings.push(FleetFinding {
+                blocks: set.daemon == DaemonUse::Required,
+                problem: format!(
+                    "workers cannot reach the guest daemon, which starts the services of Linux instances, because {problem}"
+                ),
+                fix,
+            });
+        }
         findings
     }
 

@@ -38,6 +38,8 @@ struct SizeRoom {
 pub(crate) struct InstanceDemand {
     pub(crate) wanted: u64,
     pub(crate) existing: u64,
+    /// Its hooks or jobs need a temporary VM there.
+    pub(crate) runs_commands: bool,
 }
 
 impl RegionQuotas {
@@ -107,7 +109,7 @@ impl RegionQuotas {
     }
 
     fn judge(&self, azure: &AzureInstances, demand: InstanceDemand) -> Option<FleetFinding> {
-        let InstanceDemand { wanted, existing } = demand;
+        let (wanted, existing) = (demand.wanted, demand.existing);
         // A Uniform set upgrades its instances in place, which needs no new VM.
         let creates = existing == 0 || azure.orchestration == OrchestrationMode::Flexible;
         if let Some(problem) = self.unavailable(&azure.size, &azure.zones) {
@@ -123,6 +125,18 @@ impl RegionQuotas {
         } else {
             existing.min(wanted)
         };
+        if demand.runs_commands && machines >= wanted {
+            // The temporary VM is never a Spot VM, and Spot VMs have a quota of their own.
+            let (regular, own) = if azure.spot {
+                (0, 0)
+            } else {
+                (wanted, existing)
+            };
+            let SizeRoom { machines, limit } = self.room(&azure.size, false, own)?;
+            let problem = format!("the quota has no room for the VM of a hook or job ({limit})");
+            return (machines <= regular)
+                .then(|| FleetFinding::warning(problem, "request quota for one more VM"));
+        }
         (machines < wanted).then(|| FleetFinding {
             blocks: creates && machines < needed,
             problem: format!("the quota allows {machines} of {wanted} instances ({limit})"),
@@ -224,7 +238,12 @@ mod tests {
             };
             let azure = json!({"size": "Standard_E2s_v5", "subnet": "", "orchestration": mode});
             let azure = serde_json::from_value(azure).expect("settings");
-            let found = quotas.judge(&azure, InstanceDemand { wanted, existing });
+            let demand = InstanceDemand {
+                wanted,
+                existing,
+                runs_commands: false,
+            };
+            let found = quotas.judge(&azure, demand);
             let blocks = found.as_ref().map(|finding| finding.blocks);
             assert_eq!(
                 blocks, expected,

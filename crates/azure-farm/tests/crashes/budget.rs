@@ -316,6 +316,8 @@ impl<'s> Town<'s> {
                 if_match: seen.map(|seen| seen.etag),
                 held: false,
                 given: None,
+                identity: None,
+                settings: None,
             };
             let result = match verb {
                 "create" => provider.create(&target, image).await,

@@ -30,6 +30,7 @@ mod agent;
 mod bakes;
 mod budget;
 mod conformance;
+mod daemons;
 mod debian;
 mod defaults;
 mod farm;
@@ -193,9 +194,10 @@ fn spec(fleet: &str, subnet: &str, orchestration: OrchestrationMode) -> SetSpec 
     SetSpec {
         name: format!("{fleet}--web"),
         fleet: fleet.to_owned(),
-        listen: "20.0.0.1:80".parse().expect("an address"),
+        listen: "20.0.0.1:80".parse().ok(),
         service_port: closed_port(),
         health: HealthCheck {
+            port: None,
             options: Default::default(),
             path: "/".to_owned(),
             status: 200,
@@ -260,6 +262,8 @@ async fn roll(farm: &Farm<'_>, provider: &dyn FleetProvider, set: &SetSpec) {
         if_match,
         held: false,
         given: None,
+        identity: None,
+        settings: None,
     };
     again!(farm, provider.ensure_set("t-7-0.ensure", set)).expect("a set");
     for _ in 0..200 {

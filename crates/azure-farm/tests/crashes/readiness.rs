@@ -92,11 +92,16 @@ async fn public_set(site: &TestSite<'_>, mode: OrchestrationMode, options: &Valu
 
 /// The findings of a fleet with one such instance.
 async fn examine(site: &TestSite<'_>, set: &SetSpec) -> Vec<FleetFinding> {
+    examine_with(site, set, "").await
+}
+
+/// `keys` are further keys of the fleet, each followed by a comma.
+async fn examine_with(site: &TestSite<'_>, set: &SetSpec, keys: &str) -> Vec<FleetFinding> {
     let text = format!(
         "{{ apiVersion: oast/v1, kind: Fleet, name: shop, spec: {{ team: shop, provider: azure,
           azure: {{ size: {SIZE}, subnet: {} }}, sets: [{{ name: web, region: {REGION}, count: 1 }}],
           listen: '203.0.113.1:80', serve: {{ port: 8080 }}, health: {{ http: {{ port: 8080 }} }},
-          channel: {{ image: web, channel: stable }} }} }}",
+          {keys} channel: {{ image: web, channel: stable }} }} }}",
         site.subnet
     );
     let parsed = resource::parse("fleet.yaml", &text).into_result();
@@ -427,4 +432,36 @@ async fn nothing_is_uploaded_without_the_role_or_the_quota_for_a_boot_test() {
     );
     assert_eq!(site.farm.bench.resources(), before);
     assert_eq!(site.farm.bench.look("calls")["bytesUploaded"], 0);
+}
+
+#[tokio::test]
+async fn a_closed_daemon_port_and_a_full_quota_matter_only_to_fleets_that_need_them() {
+    const HOOKS: &str = "hooks: { before: [migrate] },";
+    let stage = Stage::new();
+    let site = TestSite::new(&stage, json!({})).await;
+    let mut rules = vec![("Allow", "VirtualNetwork", "8080"), ("Deny", "*", "*")];
+    let group = put_group(&site, "closed", &rules).await;
+    let set = site.set(Flexible, SIZE, &json!({"networkSecurityGroup": group}));
+    assert_eq!(examine(&site, &set).await, []);
+    let findings = examine_with(&site, &set, HOOKS).await;
+    assert_blocked(&findings, &["guest daemon", "rule-101", "port 917"]);
+    // A Windows fleet has settings without the daemon.
+    let findings = examine_with(&site, &set, "settings: { env: { A: b } },").await;
+    assert!(
+        matches!(&findings[..], [one] if !one.blocks),
+        "{findings:?}"
+    );
+
+    rules.insert(0, ("Allow", "10.20.1.0/24", "917-918"));
+    put_group(&site, "closed", &rules).await;
+    assert_eq!(examine_with(&site, &set, HOOKS).await, []);
+    let quota = json!({"region": REGION, "name": "cores", "limit": 2});
+    site.farm.bench.tell("quota", &quota);
+    assert_eq!(examine(&site, &set).await, []);
+    let findings = examine_with(&site, &set, HOOKS).await;
+    let is_warning = |one: &FleetFinding| !one.blocks && one.problem.contains("hook or job");
+    assert!(
+        matches!(&findings[..], [one] if is_warning(one)),
+        "{findings:?}"
+    );
 }

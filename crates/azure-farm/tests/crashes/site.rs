@@ -52,6 +52,8 @@ pub fn target(operation: &str, seen: Option<&InstanceObservation>) -> OperationT
         if_match: seen.map(|seen| seen.etag.clone()),
         held: false,
         given: None,
+        identity: None,
+        settings: None,
     }
 }
 

@@ -44,6 +44,8 @@ fn target_of(id: &str, verb: &str) -> OperationTarget {
         if_match: None,
         held: false,
         given: None,
+        identity: None,
+        settings: None,
     }
 }
 
@@ -468,4 +470,33 @@ async fn adopted_instances_keep_their_security_group() {
         let mut all = world.store.all().map(|one| one.body.to_string());
         assert!(all.all(|body| !body.contains("ipConfigurations") || body.contains(&group)));
     }
+}
+
+#[tokio::test]
+async fn an_adopted_set_keeps_its_user_data_and_is_seen_while_a_command_runs() {
+    // `own`, in base64.
+    let set = LegacySet::with(OrchestrationMode::Uniform, &json!({"userData": "b3du"})).await;
+    set.adopter.apply(&set.plan().await).await.expect("adopted");
+    let provider = &set.bench.worker.provider;
+    let image = set.bench.publish(2, "web", set.bench.baked(2)).await;
+    let command = SetSpec {
+        name: "cmd-0a1b".to_owned(),
+        ..set.bench.spec("web")
+    };
+    retry(async || provider.ensure_set("ensure", &command).await).await;
+    let change = OperationTarget {
+        identity: Some("{}".to_owned()),
+        ..target_of("0", "reimage")
+    };
+    retry(async || provider.reimage(&change, &image).await).await;
+    set.until(|all| all[0].image.is_same_version(&image) && all[0].daemon.is_some())
+        .await;
+    let world = set.bench.sim.world();
+    let of_instance = |number: u32| {
+        let set = "Microsoft.Compute/virtualMachineScaleSets/Legacy-VMSS";
+        let id = format!("{GROUP}/{set}/virtualMachines/{number}");
+        world.guests.user_data_of(&id)
+    };
+    assert_eq!(of_instance(0), Some("own\n# oast-instance: {}\n"));
+    assert_eq!(of_instance(1), Some("own"));
 }

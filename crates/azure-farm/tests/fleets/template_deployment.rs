@@ -4,6 +4,7 @@ use oast_azure_sim::http::Method;
 use oast_azure_sim::identity::Principal;
 use oast_azure_sim::time::Pace;
 use oast_azure_sim::world::{Settings, World};
+use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 use serde_json::{Value, json};
 
 use super::template::template;
@@ -178,6 +179,11 @@ fn a_second_deployment_keeps_the_operators_network_and_applies_changed_parameter
     assert_eq!(azure.get(NETWORK)["tags"], second["tags"]);
     let people = azure.get(&format!("{FIREWALLS}/acme-members/securityRules/people"));
     assert_eq!(people["properties"]["sourceAddressPrefix"], "172.16.8.0/24");
+    let daemon = azure.get(&format!(
+        "{FIREWALLS}/acme-fleets/securityRules/guest-daemon"
+    ));
+    let ports = format!("{DAEMON_PORT}-{HEALTH_PORT}");
+    assert_eq!(daemon["properties"]["destinationPortRange"], ports);
     let public = azure.get(&format!("{FIREWALLS}/acme-fleets/securityRules/public"));
     let ports = &public["properties"]["destinationPortRanges"];
     assert_eq!(*ports, json!(["443", "8000-8010"]));

@@ -1,5 +1,7 @@
 //! Scale set instances: their images, their state, and per-instance operations.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::machines::VERSION;
@@ -28,6 +30,17 @@ pub fn get(scope: &GroupScope, set: &ArmName, id: &ArmName) -> Result<ArmCall, A
             .get(&scope.group, set, id, &scope.subscription)
             .send()
     })
+}
+
+/// Like [`get`], with the instance's user data, which other reads leave out.
+pub fn get_with_user_data(
+    scope: &GroupScope,
+    set: &ArmName,
+    id: &ArmName,
+) -> Result<ArmCall, AzureError> {
+    let mut call = get(scope, set, id)?;
+    call.target.push_str("&$expand=userData");
+    Ok(call)
 }
 
 /// Reads an instance's runtime state: power, agent and health.
@@ -170,6 +183,19 @@ impl InstanceNetwork {
         pools::read(self.body.pointer(FIRST_ADDRESS))
     }
 
+    /// Replaces an instance's user data, without changing any other property.
+    #[must_use]
+    pub fn with_user_data(
+        &self,
+        scope: &GroupScope,
+        set: &ArmName,
+        id: &ArmName,
+        data: &[u8],
+    ) -> ArmCall {
+        let call = self.join(scope, set, id, &self.pools());
+        call.edit_json(|body| body["properties"]["userData"] = json!(STANDARD.encode(data)))
+    }
+
     /// Replaces an instance's pools, without changing any other property.
     #[must_use]
     pub fn join(
@@ -215,6 +241,8 @@ pub enum ReportedHealth {
 pub struct ListedInstance {
     /// Its number in the set.
     pub id: String,
+    /// The ID that its attested documents have.
+    pub vm_id: Option<String>,
     /// The id of the image that it runs, which determines whether it is up to date.
     pub image: Option<String>,
     /// Whether Azure considers it up to date with the set's model. Any change to the model clears
@@ -242,6 +270,7 @@ impl ListedInstance {
         let state = text(element, "/properties/provisioningState");
         Some(ListedInstance {
             id: text(element, "/instanceId")?.to_owned(),
+            vm_id: text(element, "/properties/vmId").map(str::to_owned),
             image: image.map(str::to_owned),
             latest_model: flag("/properties/latestModelApplied"),
             provisioning: state.unwrap_or_default().to_owned(),

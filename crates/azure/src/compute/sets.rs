@@ -1,6 +1,8 @@
 //! Scale sets. A Uniform set ([`UniformModel`]) has a model, an image and a capacity. A Flexible
 //! set ([`flexible`]) has no model; its VMs are created individually and refer to the set.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::machines::{AdminLogin, VERSION, login};
@@ -150,6 +152,8 @@ pub struct UniformPatch {
     pub capacity: Option<(String, u32)>,
     /// The id of its model's image.
     pub image: Option<String>,
+    /// Its model's user data. An empty text removes it.
+    pub user_data: Option<Vec<u8>>,
 }
 
 impl UniformPatch {
@@ -167,6 +171,9 @@ impl UniformPatch {
             let image = json!({"storageProfile": {"imageReference": {"id": image}}});
             body["properties"] = json!({"virtualMachineProfile": image});
         }
+        if let Some(data) = &self.user_data {
+            body["properties"]["virtualMachineProfile"]["userData"] = json!(STANDARD.encode(data));
+        }
         // The models would send extra fields, and a read-modify-write through them loses unknown
         // properties.
         let target = format!(
@@ -183,6 +190,13 @@ pub fn get(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
         let sets = client.virtual_machine_scale_sets_client();
         sets.get(&scope.group, name, &scope.subscription).send()
     })
+}
+
+/// Like [`get`], with the model's user data, which other reads leave out.
+pub fn get_with_user_data(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
+    let mut call = get(scope, name)?;
+    call.target.push_str("&$expand=userData");
+    Ok(call)
 }
 
 /// Reads how many instances are in which state.

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::rules::{self, RuleViolation, USER_TAGS_MAX};
+use super::user_data::USER_DATA_MAX;
 use crate::document::{TextSpan, YamlKey, YamlValue};
 use crate::format::*;
 
-/// Azure accepts 64 KiB of user data after Base64 encoding.
-const USER_DATA_MAX: usize = 48 << 10;
 /// A scale set records each pool and its collection rule in a tag, whose value has this limit.
 const TAGGED_ID_MAX: usize = 256;
 

@@ -163,6 +163,7 @@ fn target(operation: &str, id: &str) -> OperationTarget {
         held: false,
         given: None,
         identity: None,
+        settings: None,
     }
 }
 

@@ -54,8 +54,11 @@ impl BackEnd for UniformSet<'_> {
         image: &ImageRef,
     ) -> ProviderResult<InstanceObservation> {
         let image = image.clone();
-        self.submit_and_observe(target, "replace", RowOperation::Replace { image })
-            .await
+        let operation = match self.start_reimage(target, &image).await? {
+            true => RowOperation::Reimaged { image },
+            false => RowOperation::Replace { image },
+        };
+        self.submit_and_observe(target, "replace", operation).await
     }
 
     async fn restart(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {

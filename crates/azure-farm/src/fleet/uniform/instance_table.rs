@@ -139,8 +139,10 @@ pub(super) struct MachineStatus {
 pub(super) enum RowOperation {
     /// Creates the instance, out of rotation if `held`.
     Make { image: ImageRef, held: bool },
-    /// Replaces its disk.
+    /// Upgrades it to another image.
     Replace { image: ImageRef },
+    /// A new disk from the image that it already has was requested.
+    Reimaged { image: ImageRef },
     /// A restart was requested.
     Restarted,
     /// Takes it out of rotation.
@@ -359,17 +361,18 @@ impl<'m> TableDraft<'m> {
             self.table.leaving.extend(cell.number);
             return Ok(());
         }
-        let number = cell.number.ok_or(RowRejection::Busy)?;
+        cell.number.ok_or(RowRejection::Busy)?;
         match &order.row_operation {
             RowOperation::Make { .. } | RowOperation::Delete => {}
             RowOperation::Replace { image } => {
-                let standing = self.machines.get(&number);
-                let same = self.is_model(image) && standing.is_some_and(|one| one.current);
                 self.set_model_image(slot, image)?;
-                cell.way = match same {
-                    true => InstanceTransition::Starting,
-                    false => InstanceTransition::Upgrading,
-                };
+                cell.way = InstanceTransition::Upgrading;
+                cell.replaced = cell.replaced.wrapping_add(1);
+            }
+            RowOperation::Reimaged { image } => {
+                // The reimage is under way and does not need the model, so a busy one may stay.
+                let _ = self.set_model_image(slot, image);
+                cell.way = InstanceTransition::Starting;
                 cell.replaced = cell.replaced.wrapping_add(1);
             }
             RowOperation::Restarted => cell.way = InstanceTransition::Starting,
@@ -415,6 +418,16 @@ impl<'m> TableDraft<'m> {
         self.table.cells.insert(slot, cell);
         self.made += 1;
         Ok(())
+    }
+
+    /// Whether an operation gives its instance a new disk from the model's image.
+    pub(super) fn boots_model(&self, operation: &RowOperation) -> bool {
+        match operation {
+            RowOperation::Make { image, .. }
+            | RowOperation::Replace { image }
+            | RowOperation::Reimaged { image } => self.is_model(image),
+            _ => false,
+        }
     }
 
     fn is_model(&self, image: &ImageRef) -> bool {

@@ -15,9 +15,8 @@ use super::super::health::ProbeTarget;
 use super::super::inventory::ObservedSet;
 use super::super::log_agent::{AgentStatus, awaits_only_agent};
 use super::super::machine::failure_message;
-use super::instance_table::{
-    InstanceRow, InstanceTable, InstanceTransition, MachineStatus, RowOperation, RowRequest,
-};
+use super::super::user_data::UserData;
+use super::instance_table::{InstanceRow, InstanceTable, InstanceTransition, MachineStatus};
 
 /// A VM that Azure created for the set.
 #[derive(Clone, Debug)]
@@ -107,6 +106,8 @@ pub(in crate::fleet) struct SetMembers {
     pub(super) has_failed: bool,
     /// Id of its model's image.
     pub(super) model: String,
+    /// That of its model.
+    pub(super) user_data: UserData,
     pub(super) table: InstanceTable,
     pub(super) machines: BTreeMap<u32, SetMember>,
     pub(super) standings: BTreeMap<u32, MachineStatus>,
@@ -156,6 +157,7 @@ impl SetMembers {
                 .pointer("/properties/upgradePolicy/mode")
                 .is_some_and(|mode| mode != "Manual"),
             model: model.to_owned(),
+            user_data: UserData::read(&body["properties"]["virtualMachineProfile"]["userData"]),
             table,
             machines,
             standings,
@@ -172,26 +174,6 @@ impl SetMembers {
             .is_some_and(|member| !member.is_busy() && !member.awaits_agent)
     }
 
-    /// Whether a reimage to the same version has to wait for its log agent. Until the agent is
-    /// installed, the instance view could not tell the old boot from the new one.
-    pub(super) fn delays(&self, request: &RowRequest) -> bool {
-        let cell = self.table.cells.get(&request.slot);
-        let member = cell
-            .filter(|cell| cell.mark != request.mark)
-            .and_then(|cell| self.member(cell));
-        let RowOperation::Replace { image } = &request.row_operation else {
-            return false;
-        };
-        // An upgrade is recorded at once, and started when the VM is idle.
-        let is_model = self
-            .table
-            .images
-            .first()
-            .is_some_and(|model| model.is_same_version(image));
-        is_model
-            && member.is_some_and(|member| member.awaits_agent && member.seen.runs(&self.model))
-    }
-
     /// The VMs of the instances, as health probe targets.
     pub(in crate::fleet) fn probe_targets(&self) -> impl Iterator<Item = ProbeTarget<'_>> {
         let record = &self.set.record;
@@ -200,7 +182,9 @@ impl SetMembers {
             Some(ProbeTarget {
                 name: self.name(&member.seen.id),
                 record,
-                at: member.address.map(|at| SocketAddr::new(at, record.port)),
+                at: member
+                    .address
+                    .map(|at| SocketAddr::new(at, record.health_port())),
                 runs: member.is_running() && cell.way == InstanceTransition::There,
             })
         })

@@ -229,7 +229,8 @@ fn a_broken_machine_with_the_right_image_starts_anew() {
         current: true,
     };
     there.insert(0, broken);
-    let mut table = noted(&table, &there, &[order(0, "b", replace(1))]);
+    let reimaged = RowOperation::Reimaged { image: version(1) };
+    let mut table = noted(&table, &there, &[order(0, "b", reimaged)]);
     table.reconcile(&there);
     assert_eq!(table.cells[&0].way, InstanceTransition::Starting);
     table.reconcile(&machines(&[0]));
