@@ -60,6 +60,14 @@ impl Ports {
         self.base
     }
 
+    /// The first two octets of loopback addresses that belong to this block, for servers whose port
+    /// is fixed.
+    #[must_use]
+    pub fn loopback_network(&self) -> [u8; 2] {
+        let [_, number] = ((self.base - FIRST) / BLOCK).to_be_bytes();
+        [127, 64 + number]
+    }
+
     /// An address of the block.
     #[must_use]
     pub fn at(&self, offset: u16) -> SocketAddr {

@@ -2,6 +2,7 @@
 //! `cargo xtask test`.
 
 mod azure_fleet;
+mod azure_services;
 mod bad_input;
 mod boot;
 mod clients;

@@ -143,6 +143,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-tests",
         &[
+            "oast-guest-protocol",
+            "oast-local-cloud",
             "oast-sandbox",
             "oast-tls",
             "oast-replication",

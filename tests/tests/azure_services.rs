@@ -1,0 +1,118 @@
+//! The story of the suite `services` on the simulated Azure, whose VMs run the real image with its
+//! systemd and guest daemon.
+
+mod machines;
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use oast_azure_sim::http::Method;
+use oast_tests::database::{self, DatabaseServer};
+use oast_tests::documents::TEAM;
+use oast_tests::farm::Plan;
+use oast_tests::need;
+use oast_tests::ports::Ports;
+use oast_tests::wait::{seen, until};
+use serde_json::{Value, json};
+
+use crate::azure_fleet::cloud::{Cloud, GONE, SUBNET};
+use crate::services::shop::{Shop, ShopSite};
+use crate::services::story::{self, SECRET_MARK};
+use machines::{METADATA_PORT, MachineHost};
+
+/// The fleets' own user data, which has to arrive beside the identity document.
+const USER_DATA: &str = "#cloud-config";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_with_a_database_runs_in_flexible_sets() -> Result<()> {
+    play(
+        "a_service_with_a_database_runs_in_flexible_sets",
+        "flexible",
+    )
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_with_a_database_runs_in_uniform_sets() -> Result<()> {
+    play("a_service_with_a_database_runs_in_uniform_sets", "uniform").await
+}
+
+async fn play(test: &str, orchestration: &str) -> Result<()> {
+    let can_run = database::have_postgres(test)
+        && need::have(need::root(), "root, for the daemon's ports", test);
+    let Some(oast) = need::oast(test).filter(|_| can_run) else {
+        return Ok(());
+    };
+    let ports = Ports::block()?;
+    let database = DatabaseServer::postgres(ports.at(0))?;
+    let cloud = Cloud::new().await?;
+    cloud.sim.world().settings.network = ports.loopback_network();
+    cloud.tell(Method::Post, "/__sim/leaks", &json!({"text": SECRET_MARK}))?;
+
+    let base = json!({"base": format!("http://{}", cloud.address)});
+    let authority = cloud.tell(Method::Post, "/__sim/attestation", &base)?;
+    let root = tempfile::NamedTempFile::new()?;
+    fs::write(&root, authority["root"].as_str().unwrap_or_default())?;
+    let worker = format!(
+        "{}attestation = {{ roots = \"{}\", issuer_hosts = [\"{}\"] }}\n",
+        cloud.worker(ports.at(1)),
+        root.path().display(),
+        cloud.address
+    );
+    let farm = Plan::new(&oast)
+        .members(1)
+        .shared_base()
+        .worker(&["source", "bake", "test", "publish", "batch"])
+        .worker_extra(&worker)
+        .start()
+        .await?;
+    farm.apply(TEAM).await?;
+    let host = MachineHost::start(&oast, &farm, cloud.sim.clone(), ports.at(0))?;
+
+    let site = ShopSite {
+        provider: format!(
+            "provider: azure\n  drain: {{ timeout: 100ms }}\n  azure: {{ size: Standard_D2s_v5, \
+             subnet: {SUBNET}, orchestration: {orchestration}, userData: '{USER_DATA}' }}"
+        ),
+        set_keys: ", region: westeurope",
+        publish_keys: ", regions: [westeurope]",
+        steps: format!(
+            "    - run: install -d -m 700 /etc/oast/instance && echo 127.0.0.1:{METADATA_PORT} > /etc/oast/instance/metadata\n"
+        ),
+        listen: None,
+    };
+    let shop = Shop::new(&farm, &database, site)?;
+    let played = async {
+        story::play(&shop).await?;
+        check_azure(&cloud).await
+    };
+    let played = played.await;
+    let stopped = host.stop().await;
+    farm.explain(stopped.and(played))?;
+    farm.finish().await
+}
+
+async fn check_azure(cloud: &Cloud) -> Result<()> {
+    let look = |what: &str| cloud.tell(Method::Get, &format!("/__sim/{what}"), &Value::Null);
+    until("the sets of commands are gone", GONE, async || {
+        let left = look("resources")?.to_string();
+        Ok(seen((!left.contains("/cmd-")).then_some(()), left))
+    })
+    .await?;
+    for machine in cloud.sim.running_machines() {
+        let world = cloud.sim.world();
+        let data = world.guests.user_data_of(&machine.id).unwrap_or_default();
+        ensure!(data.lines().next() == Some(USER_DATA), "{data}");
+    }
+    let leaks = look("leaks")?;
+    println!("searched for secrets: {leaks}");
+    ensure!(
+        leaks["found"] == json!([]) && leaks["requests"] != 0,
+        "{leaks}"
+    );
+    for what in ["runs", "violations"] {
+        let found = look(what)?;
+        ensure!(found["value"] == json!([]), "{what}: {found}");
+    }
+    Ok(())
+}

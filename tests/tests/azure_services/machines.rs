@@ -1,0 +1,209 @@
+//! Boots the simulator's running VMs in the local cloud's sandboxes.
+//!
+//! ```text
+//! worker -> 127.N.x.y:PORT, the VM's private address -> PORT in the sandbox
+//! daemon -> 127.0.0.1:8169 in the sandbox            -> the simulator's metadata service for that VM
+//! ```
+//!
+//! A sandbox runs the layers from which the VM's disk was made. It has only a loopback device, and
+//! the runtime keeps Azure's agents from starting. It gets nothing from the local cloud's identity
+//! mechanism, so the daemon takes the same path as on Azure. A reboot loses the disk.
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use camino::Utf8PathBuf;
+use oast_artifacts::ArtifactStore;
+use oast_azure_sim::resources::RunningMachine;
+use oast_azure_sim::serve::{Sim, metadata_of};
+use oast_daemon::clock::SystemClock;
+use oast_daemon::task::TaskRegistry;
+use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
+use oast_local_cloud::BootPolicy;
+use oast_local_cloud::backend::Dial;
+use oast_local_cloud::instance::{RuntimeOptions, SandboxRuntime};
+use oast_local_cloud::layers::StoreLayers;
+use oast_local_cloud::runtime::{BootOptions, BootSpec, InstanceRuntime as _};
+use oast_local_cloud::spec::InstanceImage;
+use oast_proto::v1::ListImagesRequest;
+use oast_sandbox::{IdMap, SandboxLauncher, cgroup};
+use oast_tests::api::{Api, call};
+use oast_tests::farm::Farm;
+use tokio::net::TcpListener;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+/// Where a VM finds its metadata service.
+pub const METADATA_PORT: u16 = 8169;
+const DATABASE_PORT: u16 = 5432;
+const OPEN_PORTS: [u16; 3] = [DAEMON_PORT, HEALTH_PORT, 3000];
+const POLL: Duration = Duration::from_millis(50);
+
+/// Keeps one sandbox running for each VM.
+pub struct MachineHost {
+    stop: CancellationToken,
+    task: JoinHandle<Result<()>>,
+    cgroups: String,
+}
+
+struct Hypervisor {
+    runtime: SandboxRuntime,
+    sim: Arc<Sim>,
+    api: Api,
+    database: SocketAddr,
+}
+
+impl MachineHost {
+    pub fn start(oast: &Path, farm: &Farm, sim: Arc<Sim>, database: SocketAddr) -> Result<Self> {
+        let folder = Utf8PathBuf::try_from(farm.folder().to_owned())?;
+        let (idmap, clock) = (IdMap::detect()?, SystemClock::shared());
+        let store = ArtifactStore::open_read_only(&folder.join("store"))?;
+        let layers = StoreLayers::open(store, &folder.join("vms/layers"), idmap.host_base())?;
+        let cgroups = format!("azure-sim-{}", farm.ports().base());
+        let runtime = SandboxRuntime::new(RuntimeOptions {
+            launcher: SandboxLauncher::new(oast, idmap),
+            layers: Arc::new(layers),
+            folder: folder.join("vms/disks"),
+            farm: cgroups.clone(),
+            boot: BootPolicy::Init,
+            tasks: TaskRegistry::new(clock.clone(), CancellationToken::new()),
+            clock,
+        })?;
+        let hypervisor = Arc::new(Hypervisor {
+            runtime,
+            sim,
+            api: farm.api(1)?,
+            database,
+        });
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(hypervisor.follow(stop.clone()));
+        Ok(MachineHost {
+            stop,
+            task,
+            cgroups,
+        })
+    }
+
+    /// Ends all sandboxes. Fails if a VM could not be booted.
+    pub async fn stop(self) -> Result<()> {
+        self.stop.cancel();
+        let followed = self.task.await?;
+        cgroup::sweep(&self.cgroups)?;
+        followed
+    }
+}
+
+impl Hypervisor {
+    async fn follow(self: Arc<Self>, stop: CancellationToken) -> Result<()> {
+        let mut boots: Vec<(RunningMachine, JoinHandle<Result<()>>)> = Vec::new();
+        let (mut number, mut result) = (0, Ok(()));
+        loop {
+            let is_over = stop.is_cancelled() || result.is_err();
+            let mut wanted = self.sim.running_machines();
+            wanted.retain(|machine| !is_over && machine.address.is_some());
+            for (machine, task) in std::mem::take(&mut boots) {
+                if wanted.contains(&machine) && !task.is_finished() {
+                    wanted.retain(|other| *other != machine);
+                    boots.push((machine, task));
+                    continue;
+                }
+                // Azure promises no orderly shutdown, so the sandbox is killed.
+                task.abort();
+                if let Ok(Err(error)) = task.await {
+                    println!("{} failed: {error:#}", machine.id);
+                    result = Err(error.context(machine.id));
+                }
+            }
+            if is_over {
+                return result;
+            }
+            for machine in wanted {
+                number += 1;
+                let task = tokio::spawn(self.clone().run(machine.clone(), number));
+                boots.push((machine, task));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Boots a VM and connects it to the network. Returns only with an error.
+    async fn run(self: Arc<Self>, machine: RunningMachine, number: u32) -> Result<()> {
+        let metadata = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let connect = BTreeMap::from([
+            (METADATA_PORT, metadata.local_addr()?.to_string()),
+            (DATABASE_PORT, self.database.to_string()),
+        ]);
+        let spec = BootSpec {
+            set: "vm".to_owned(),
+            id: number.to_string(),
+            number,
+            boot: 1,
+            image: self.image_of(&machine).await?,
+            options: BootOptions {
+                connect,
+                ..BootOptions::default()
+            },
+        };
+        let mut boot = self.runtime.prepare(spec).await?.start().await?;
+        let dial = boot.dial();
+        let [daemon, health, service] =
+            OPEN_PORTS.map(|port| self.forward(&machine, port, dial.clone()));
+        tokio::select! {
+            () = metadata_of(self.sim.clone(), machine.id.clone(), metadata) => Ok(()),
+            failed = async { tokio::try_join!(daemon, health, service) } => failed.map(drop),
+            reason = boot.ended() => anyhow::bail!("it ended: {reason}"),
+        }
+    }
+
+    /// The layers of the version that the run in the image's tags has published.
+    async fn image_of(&self, machine: &RunningMachine) -> Result<InstanceImage> {
+        let run = {
+            let world = self.sim.world();
+            let image = world.store.by_id(&machine.image).context("its image")?;
+            image.body["tags"]["oast-run"].clone()
+        };
+        let mut images = self.api.images();
+        let listed = images
+            .list_images(call(ListImagesRequest::default()))
+            .await?;
+        let images = listed.into_inner().images.into_iter();
+        let mut versions = images.flat_map(|image| image.versions);
+        let version = versions.find(|version| run == version.run);
+        let version = version.with_context(|| format!("the version of run {run}"))?;
+        Ok(InstanceImage {
+            name: "vm".to_owned(),
+            version: version.version,
+            layers: version.layers,
+            base_layers: 1,
+        })
+    }
+
+    async fn forward(
+        &self,
+        machine: &RunningMachine,
+        port: u16,
+        dial: Arc<dyn Dial>,
+    ) -> Result<()> {
+        let listener = TcpListener::bind((machine.address.context("its address")?, port)).await?;
+        let mut connections = JoinSet::new();
+        loop {
+            let (mut outside, _) = listener.accept().await?;
+            while connections.try_join_next().is_some() {}
+            // The simulator may already report the next boot, which this one must not answer for.
+            if !self.sim.running_machines().contains(machine) {
+                continue;
+            }
+            let dial = dial.clone();
+            connections.spawn(async move {
+                let mut inside = dial.dial(port).await?;
+                outside.set_nodelay(true)?;
+                inside.set_nodelay(true)?;
+                tokio::io::copy_bidirectional(&mut outside, &mut inside).await
+            });
+        }
+    }
+}
