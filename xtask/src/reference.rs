@@ -43,6 +43,11 @@ const WORKER: &[ConfigTable] = &[
         "crates/azure/src/cloud.rs",
         "CloudSettings",
     ),
+    (
+        "[azure.attestation]",
+        "crates/azure/src/attestation.rs",
+        "AttestationSettings",
+    ),
 ];
 const SHIP: &[ConfigTable] = &[("", "crates/azure-farm/src/logs.rs", "ShipConfig")];
 

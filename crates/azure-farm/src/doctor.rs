@@ -15,6 +15,7 @@ use crate::readiness::{ReadinessChecks, quota, unchecked};
 use crate::settings::AzureSettings;
 
 mod assumptions;
+mod attestation;
 mod cleanup;
 mod create;
 mod fleets;
@@ -38,11 +39,11 @@ struct DoctorRun {
 /// Examines the table `[azure]` of a worker's configuration.
 pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding> {
     let prepared = AzureSettings::read(table).and_then(|settings| {
-        let azure = crate::client(&settings, &clock, Arc::new(OpenGate), Arc::new(NoMeter))?.0;
+        let client = crate::client(&settings, &clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
         let scope = settings.scope()?;
-        Ok((settings, azure, scope))
+        Ok((settings, client, scope))
     });
-    let (settings, azure, scope) = match prepared {
+    let (settings, (azure, wire), scope) = match prepared {
         Ok(prepared) => prepared,
         Err(err) => {
             let said = oast_daemon::telemetry::chain(&err).to_string();
@@ -56,12 +57,15 @@ pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding>
         }
     };
     let mut examination = DoctorRun {
-        checks: ReadinessChecks::new(azure.clone(), clock),
+        checks: ReadinessChecks::new(azure.clone(), clock.clone()),
         azure,
         scope,
         findings: Vec::new(),
     };
     examination.run(&settings).await;
+    let metadata = &examination.azure.cloud().metadata;
+    let attested = attestation::check(&settings, metadata, wire, clock).await;
+    examination.findings.extend(attested);
     examination.findings
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A document comes from a peer that is not trusted yet. It encloses only its signer's certificate,
 //! so intermediates are downloaded from the addresses in that certificate, but only from listed
-//! hosts. Revocation is not checked.
+//! hosts. Revocation is not checked (docs/decisions/0077).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -185,16 +185,38 @@ impl AttestationVerifier {
         signature: &str,
         expected: ExpectedMachine<'_>,
     ) -> Result<(), AttestationError> {
+        let (message, facts) = self.read(signature)?;
+        facts.check_machine(expected)?;
+        facts.check_freshness(expected.nonce, self.clock.wall())?;
+        // The chain comes last, because only a document that is right otherwise deserves a download.
+        self.check_chain(&message).await
+    }
+
+    /// Like [`Self::verify`], but accepts any VM. It tests the settings, and identifies nobody.
+    ///
+    /// # Errors
+    /// See [`AttestationError`].
+    pub async fn verify_any_machine(
+        &self,
+        signature: &str,
+        nonce: &str,
+    ) -> Result<(), AttestationError> {
+        let (message, facts) = self.read(signature)?;
+        facts.check_freshness(nonce, self.clock.wall())?;
+        self.check_chain(&message).await
+    }
+
+    /// Checks the signature and the signer's name.
+    fn read(&self, signature: &str) -> Result<(SignedMessage, AttestedFacts), AttestationError> {
         let bytes = STANDARD.decode(signature);
         let bytes = bytes.map_err(|_| AttestationError::Unreadable)?;
         let message = SignedMessage::read(&bytes).map_err(AttestationError::Message)?;
-        let mut names = message.signer.hosts().iter();
-        if !names.any(|name| is_within(name, &self.signer)) {
+        let names = message.signer.hosts();
+        if !names.iter().any(|name| is_within(name, &self.signer)) {
             return Err(AttestationError::Signer(self.signer.clone()));
         }
-        // The chain comes last, because only a document that is right otherwise deserves a download.
-        check_facts(&message.content, expected, self.clock.wall())?;
-        self.check_chain(&message).await
+        let facts = serde_json::from_slice(&message.content);
+        Ok((message, facts.map_err(|_| AttestationError::Unreadable)?))
     }
 
     async fn check_chain(&self, message: &SignedMessage) -> Result<(), AttestationError> {
@@ -279,38 +301,34 @@ fn is_within(name: &str, domain: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
-fn check_facts(
-    content: &[u8],
-    expected: ExpectedMachine<'_>,
-    now: Timestamp,
-) -> Result<(), AttestationError> {
-    let facts: AttestedFacts =
-        serde_json::from_slice(content).map_err(|_| AttestationError::Unreadable)?;
-    for (field, found, wanted) in [
-        (
-            "subscription",
-            &facts.subscription_id,
-            expected.subscription,
-        ),
-        ("vmId", &facts.vm_id, expected.vm_id),
-    ] {
-        if found.is_empty() || !found.eq_ignore_ascii_case(wanted) {
-            return Err(AttestationError::OtherMachine {
-                field,
-                found: printable(found),
-                expected: wanted.to_owned(),
-            });
+impl AttestedFacts {
+    fn check_machine(&self, expected: ExpectedMachine<'_>) -> Result<(), AttestationError> {
+        for (field, found, wanted) in [
+            ("subscription", &self.subscription_id, expected.subscription),
+            ("vmId", &self.vm_id, expected.vm_id),
+        ] {
+            if found.is_empty() || !found.eq_ignore_ascii_case(wanted) {
+                return Err(AttestationError::OtherMachine {
+                    field,
+                    found: printable(found),
+                    expected: wanted.to_owned(),
+                });
+            }
         }
+        Ok(())
     }
-    if facts.nonce != expected.nonce {
-        return Err(AttestationError::Nonce);
+
+    fn check_freshness(&self, nonce: &str, now: Timestamp) -> Result<(), AttestationError> {
+        if self.nonce != nonce {
+            return Err(AttestationError::Nonce);
+        }
+        let from = read_time(&self.time_stamp.created_on)?;
+        let until = read_time(&self.time_stamp.expires_on)?;
+        if now + SKEW < from || now > until + SKEW {
+            return Err(AttestationError::Time { from, until });
+        }
+        Ok(())
     }
-    let from = read_time(&facts.time_stamp.created_on)?;
-    let until = read_time(&facts.time_stamp.expires_on)?;
-    if now + SKEW < from || now > until + SKEW {
-        return Err(AttestationError::Time { from, until });
-    }
-    Ok(())
 }
 
 fn read_time(text: &str) -> Result<Timestamp, AttestationError> {

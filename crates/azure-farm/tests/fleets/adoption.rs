@@ -35,7 +35,7 @@ async fn retry<T>(call: impl AsyncFn() -> Result<T, ProviderError>) -> T {
     }
 }
 
-fn target_of(id: &str, verb: &str) -> OperationTarget {
+pub(super) fn target_of(id: &str, verb: &str) -> OperationTarget {
     OperationTarget {
         operation_id: verb.to_owned(),
         caller_token: "1".to_owned(),

@@ -4,7 +4,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use oast_azure_farm::doctor::{CreateCheck, DELETE_DEFINITION};
+use oast_azure_sim::http::{Answer, Method, Request};
 use oast_azure_sim::kind::Kind;
+use oast_azure_sim::serve::metadata_of;
 use oast_daemon::clock::Clock as _;
 use oast_model::resource::{self, FleetSpec, Resource};
 
@@ -363,4 +365,56 @@ async fn the_check_boots_a_published_image_and_reports_one_that_does_not_provisi
         "{failure}"
     );
     assert_eq!(bench.inventory(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_checks_the_attested_documents_of_its_own_vm() {
+    let bench = Bench::new().await;
+    let provider = &bench.worker.provider;
+    let (image, spec) = (
+        bench.publish(1, "web", bench.baked(1)).await,
+        bench.spec("web"),
+    );
+    provider.ensure_set("create", &spec).await.expect("a set");
+    let target = super::adoption::target_of("0", "create");
+    provider.create(&target, &image).await.expect("an instance");
+    let machine = loop {
+        if let Some(machine) = bench.sim.running_machines().pop() {
+            break machine;
+        }
+        SystemClock.sleep(Duration::from_millis(10)).await;
+    };
+    let listener = tokio::net::TcpListener::bind(SocketAddr::from(ANYWHERE)).await;
+    let listener = listener.expect("a port");
+    let host = listener.local_addr().expect("an address").to_string();
+    let base = format!("http://{host}");
+    let mut request = Request::at(Method::Post, "/__sim/attestation");
+    request.body = json!({"base": base}).to_string().into();
+    let Answer::Reply(authority) = bench.sim.world().handle(bench.sim.now(), &request) else {
+        panic!("cut")
+    };
+    let root = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&root, authority.body()["root"].as_str().expect("PEM")).expect("written");
+
+    let examined = async {
+        let missing = root.path().with_extension("missing");
+        for (keys, outcome) in [
+            (
+                json!({"roots": root.path(), "issuer_hosts": [host]}),
+                PreflightOutcome::Passed,
+            ),
+            (json!({"roots": root.path()}), PreflightOutcome::Limited),
+            (json!({"roots": missing}), PreflightOutcome::Failed),
+        ] {
+            let mut table = bench.table.clone();
+            (table["cloud"]["metadata"], table["attestation"]) = (json!(base), keys);
+            let findings = doctor::examine(&table, SystemClock::shared()).await;
+            let found = findings.iter().find(|one| one.name == "attestation");
+            assert_eq!(found.map(|one| one.outcome), Some(outcome), "{findings:?}");
+        }
+    };
+    tokio::select! {
+        () = metadata_of(bench.sim.clone(), machine.id, listener) => {}
+        () = examined => {}
+    }
 }
