@@ -547,11 +547,13 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
             return Ok(());
         }
         let farm = format!("test-{}", std::process::id());
+        let memory = cgroup::can_limit_memory().is_ok().then_some(256_u64 << 20);
         let spec = |name: &str| -> Result<SandboxSpec> {
             let root = self.overlay(name)?;
             let group = Cgroup {
                 farm: farm.clone(),
                 name: name.into(),
+                memory,
             };
             let mut spec = SandboxSpec::instance(root, "web-0", group);
             spec.command = vec![systemd.into(), "--log-target=console".into()];
@@ -599,6 +601,18 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
             "an init of its own serves after {:?}",
             start.elapsed()
         ));
+        let groups = fs::read_to_string(format!("/proc/{}/cgroup", sandbox.init_pid()))?;
+        let v1 = groups.lines().find_map(|line| line.split_once(":memory:"));
+        let limit: PathBuf = match v1 {
+            Some((_, group)) => {
+                format!("/sys/fs/cgroup/memory{group}/memory.limit_in_bytes").into()
+            }
+            None => cgroup::hierarchy()?.join(format!("oast-{farm}/own/memory.max")),
+        };
+        if let Some(bytes) = memory {
+            let written = fs::read_to_string(&limit)?;
+            ensure!(written.trim() == bytes.to_string(), "{limit:?}: {written}");
+        }
         sandbox.stop();
         let rest = async { while lines.next_line().await.is_ok_and(|line| line.is_some()) {} };
         let (exit, ()) = tokio::join!(
@@ -608,6 +622,7 @@ s=socket.create_server((\"10.77.0.5\",80)); print(\"up\",flush=True); c=s.accept
         say(&format!("and powers off with {}", exit??));
         let group = cgroup::hierarchy()?.join(format!("oast-{farm}"));
         ensure!(!group.exists(), "its control group is left");
+        ensure!(memory.is_none() || !limit.exists(), "{limit:?} is left");
 
         // Killed with its monitor: the process dies, the control group stays for a sweep.
         let sandbox = self

@@ -4,6 +4,9 @@
 //! one directory per farm, `oast-FARM/NAME`, so that cleanup after a killed farm can find them by
 //! name: a control group's lifetime cannot be tied to a process. On a machine without a writable v2
 //! hierarchy, the error says so.
+//!
+//! That directory is at the top of the hierarchy. A process that may not write there uses its own
+//! group instead, which systemd hands to a unit with `Delegate=yes`.
 
 use std::fs;
 use std::io;
@@ -14,6 +17,14 @@ use serde::{Deserialize, Serialize};
 use super::fault::{SyscallContext, SyscallError};
 use super::idmap::IdMap;
 
+mod memory;
+
+pub use memory::can_limit_memory;
+use memory::v1_memory_folder;
+
+/// The child of a delegated group to which its processes move when it enables a controller.
+const DAEMON_GROUP: &str = "oast.daemon";
+
 /// A control group in the unified hierarchy for an image's init. It is created before init starts
 /// and removed after it exits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +32,8 @@ pub struct Cgroup {
     /// The farm's name, which determines the parent directory that [`sweep`] clears.
     pub farm: String,
     pub name: String,
+    /// The memory limit of all its processes, in bytes.
+    pub memory: Option<u64>,
 }
 
 /// Number of attempts to remove an emptied group before failing. Its processes are dead but may not
@@ -47,18 +60,48 @@ pub fn hierarchy() -> Result<PathBuf, SyscallError> {
         })
 }
 
+fn is_writable(folder: &Path) -> bool {
+    rustix::fs::access(folder, rustix::fs::Access::WRITE_OK).is_ok()
+}
+
+/// A process's group relative to its hierarchy, from the text of `/proc/PID/cgroup`. The unified
+/// hierarchy has the empty controller.
+fn own_group(groups: &str, controller: &str) -> Option<PathBuf> {
+    groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let path = path.strip_suffix(DAEMON_GROUP).unwrap_or(path);
+        let is_wanted = controllers.split(',').any(|name| name == controller);
+        is_wanted.then(|| PathBuf::from(path.trim_matches('/')))
+    })
+}
+
+/// The group that holds the directories of farms.
+fn parent_folder() -> Result<PathBuf, SyscallError> {
+    let root = hierarchy()?;
+    if is_writable(&root) {
+        return Ok(root);
+    }
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own = own_group(&groups, "").map(|own| root.join(own));
+    Ok(own.filter(|own| is_writable(own)).unwrap_or(root))
+}
+
+/// Whether this process can create groups only below its own.
+pub fn is_delegated() -> bool {
+    parent_folder().ok() != hierarchy().ok()
+}
+
 /// Checks that instances can have control groups here, which an image's own init needs in order to
 /// run as process 1.
 pub fn available() -> Result<(), SyscallError> {
-    let root = hierarchy()?;
-    let probe = root.join(format!("oast-probe-{}", std::process::id()));
+    let probe = parent_folder()?.join(format!("oast-probe-{}", std::process::id()));
     fs::create_dir(&probe).at("mkdir", &probe)?;
     fs::remove_dir(&probe).at("rmdir", &probe)
 }
 
 fn farm_folder(farm: &str) -> Result<PathBuf, SyscallError> {
     check_group_name(farm)?;
-    Ok(hierarchy()?.join(format!("oast-{farm}")))
+    Ok(parent_folder()?.join(format!("oast-{farm}")))
 }
 
 fn folder(group: &Cgroup) -> Result<PathBuf, SyscallError> {
@@ -83,7 +126,8 @@ pub fn make(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), SyscallError> 
     let folder = folder(group)?;
     // An existing group with this name can only be left over from a dead instance.
     remove(group)?;
-    fs::create_dir_all(&folder).at("mkdir control group", &folder)?;
+    make_folder(&folder)?;
+    memory::limit(group, &folder, pid)?;
     let root = Some(idmap.host_id(0));
     for name in [
         "",
@@ -105,13 +149,21 @@ pub fn make(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), SyscallError> 
     fs::write(&procs, pid.to_string()).at("write", &procs)
 }
 
+/// Creates a group and its farm's directory, which another instance may be removing just now.
+fn make_folder(folder: &Path) -> Result<(), SyscallError> {
+    let made = fs::create_dir_all(folder).or_else(|_| fs::create_dir_all(folder));
+    made.at("mkdir control group", folder)
+}
+
 /// Kills the group's processes and removes it with all its descendants.
 pub fn remove(group: &Cgroup) -> Result<(), SyscallError> {
-    let folder = folder(group)?;
-    remove_tree(&folder)?;
-    if let Some(farm) = folder.parent() {
-        // This fails while other groups remain. The last one removes the directory.
-        let _ = fs::remove_dir(farm);
+    // The unified group comes first, because only it can kill.
+    for folder in [folder(group)?].into_iter().chain(v1_memory_folder(group)) {
+        remove_tree(&folder)?;
+        if let Some(farm) = folder.parent() {
+            // This fails while other groups remain. The last one removes the directory.
+            let _ = fs::remove_dir(farm);
+        }
     }
     Ok(())
 }
@@ -120,17 +172,17 @@ pub fn remove(group: &Cgroup) -> Result<(), SyscallError> {
 /// farm.
 pub fn sweep(farm: &str) -> Result<(), SyscallError> {
     check_group_name(farm)?;
-    match hierarchy() {
-        Ok(root) => remove_tree(&root.join(format!("oast-{farm}"))),
-        // Without a hierarchy there is nothing to clean up.
-        Err(_none) => Ok(()),
-    }
+    // Without a hierarchy there is nothing to clean up.
+    let mut parents = parent_folder().into_iter().chain(memory::v1_parent());
+    parents.try_for_each(|parent| remove_tree(&parent.join(format!("oast-{farm}"))))
 }
 
 /// Like [`sweep`], but also removes the groups of the farm's parts, which are named `FARM.PART`.
 pub fn sweep_all(farm: &str) -> Result<(), SyscallError> {
     sweep(farm)?;
-    let Ok(root) = hierarchy() else { return Ok(()) };
+    let Ok(root) = parent_folder() else {
+        return Ok(());
+    };
     let start = format!("oast-{farm}.");
     for entry in fs::read_dir(&root).at("list", &root)?.flatten() {
         if entry.file_name().to_string_lossy().starts_with(&start) {
@@ -185,6 +237,15 @@ fn remove_folders(folder: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_delegated_group_is_the_same_after_its_processes_have_moved() {
+        let unit = Some(PathBuf::from("system.slice/a.service"));
+        assert_eq!(own_group("0::/system.slice/a.service\n", ""), unit);
+        let moved = "4:memory:/lab\n0::/system.slice/a.service/oast.daemon\n";
+        assert_eq!(own_group(moved, ""), unit);
+        assert_eq!(own_group(moved, "memory"), Some(PathBuf::from("lab")));
+    }
 
     #[test]
     fn a_name_cannot_lead_out_of_the_hierarchy() {

@@ -67,7 +67,7 @@ fn findings(request: &PreflightRequest) -> Vec<PreflightFinding> {
     let user = enter::user_name(uid.as_raw()).unwrap_or_else(|| uid.as_raw().to_string());
     let machine = HostFacts::read(user, uid.is_root(), &request.data);
     // Check this first, because inside our own farm namespace the result would be too optimistic.
-    let groups = if uid.is_root() {
+    let groups = if uid.is_root() || cgroup::is_delegated() {
         cgroup::available()
     } else {
         Err(SyscallError::refused(

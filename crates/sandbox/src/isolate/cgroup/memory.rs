@@ -1,0 +1,153 @@
+//! Limits an instance's memory, in whichever hierarchy has the memory controller.
+//!
+//! With cgroup v2 the limit is on the instance's own group. On a hybrid host the instance also joins
+//! a v1 group below that of this process, so that a limit on this process still covers it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::{Cgroup, DAEMON_GROUP, is_writable, own_group, parent_folder};
+use crate::isolate::fault::{SyscallContext, SyscallError};
+
+/// How often the processes of a group are moved out of it. They may fork meanwhile.
+const MOVE_TRIES: u32 = 5;
+
+/// Checks that the memory of instances can be limited here.
+pub fn can_limit_memory() -> Result<(), SyscallError> {
+    let parent = parent_folder()?;
+    if has_controller(&parent) || v1_parent().is_some() {
+        return Ok(());
+    }
+    Err(SyscallError::refused(
+        "limit memory",
+        parent,
+        "this process may not use the memory controller",
+    ))
+}
+
+/// The v1 group that holds a group's limit. `None` without a limit, and with cgroup v2.
+pub(super) fn v1_memory_folder(group: &Cgroup) -> Option<PathBuf> {
+    group.memory?;
+    let farm = v1_parent()?.join(format!("oast-{}", group.farm));
+    Some(farm.join(&group.name))
+}
+
+/// This process's group in the v1 memory hierarchy, if it may create groups there.
+pub(super) fn v1_parent() -> Option<PathBuf> {
+    let mount = v1_mount(&fs::read_to_string("/proc/self/mounts").ok()?)?;
+    let own = own_group(&fs::read_to_string("/proc/self/cgroup").ok()?, "memory")?;
+    // In a container, the mount can begin at this process's group.
+    let folder = Some(mount.join(own)).filter(|folder| folder.is_dir());
+    Some(folder.unwrap_or(mount)).filter(|folder| is_writable(folder))
+}
+
+fn v1_mount(mounts: &str) -> Option<PathBuf> {
+    mounts.lines().find_map(|line| {
+        let words: Vec<&str> = line.split(' ').collect();
+        let has_memory = words.get(3)?.split(',').any(|option| option == "memory");
+        (words[2] == "cgroup" && has_memory).then(|| PathBuf::from(words[1]))
+    })
+}
+
+fn has_controller(folder: &Path) -> bool {
+    let controllers = fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
+    controllers.split_whitespace().any(|name| name == "memory")
+}
+
+/// Applies a group's limit to a process. `folder` is the group in the unified hierarchy.
+pub(super) fn limit(group: &Cgroup, folder: &Path, pid: i32) -> Result<(), SyscallError> {
+    let Some(bytes) = group.memory else {
+        return Ok(());
+    };
+    match v1_memory_folder(group) {
+        Some(v1) => limit_v1(&v1, bytes, pid),
+        None => {
+            can_limit_memory()?;
+            limit_v2(&parent_folder()?, folder, bytes)
+        }
+    }
+}
+
+fn write(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
+    let path = folder.join(file);
+    fs::write(&path, value).at("write", &path)
+}
+
+/// Swap would turn a leak into a slow instance. A kernel without swap accounting has no such file.
+fn forbid_swap(folder: &Path, file: &str, value: &str) -> Result<(), SyscallError> {
+    match folder.join(file).exists() {
+        true => write(folder, file, value),
+        false => Ok(()),
+    }
+}
+
+fn limit_v1(folder: &Path, bytes: u64, pid: i32) -> Result<(), SyscallError> {
+    super::make_folder(folder)?;
+    write(folder, "memory.limit_in_bytes", &bytes.to_string())?;
+    forbid_swap(folder, "memory.memsw.limit_in_bytes", &bytes.to_string())?;
+    write(folder, "cgroup.procs", &pid.to_string())
+}
+
+fn limit_v2(parent: &Path, folder: &Path, bytes: u64) -> Result<(), SyscallError> {
+    let enable = |folder: &Path| write(folder, "cgroup.subtree_control", "+memory");
+    // Only the root group can have both processes and children with a controller.
+    let mut enabled = enable(parent);
+    for _ in 0..MOVE_TRIES {
+        if enabled.is_ok() {
+            break;
+        }
+        move_processes(parent)?;
+        enabled = enable(parent);
+    }
+    enabled?;
+    folder.parent().map_or(Ok(()), enable)?;
+    write(folder, "memory.max", &bytes.to_string())?;
+    forbid_swap(folder, "memory.swap.max", "0")
+}
+
+/// Moves the processes of a delegated group into a child of it.
+fn move_processes(parent: &Path) -> Result<(), SyscallError> {
+    // The root group has no type. Its processes are the whole machine's, and need not move.
+    if !parent.join("cgroup.type").exists() {
+        return Ok(());
+    }
+    let (list, child) = (parent.join("cgroup.procs"), parent.join(DAEMON_GROUP));
+    super::make_folder(&child)?;
+    for pid in fs::read_to_string(&list).at("read", &list)?.lines() {
+        // A process may have ended. One that stays makes the caller's next attempt fail.
+        let _ = write(&child, "cgroup.procs", pid);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_v1_hierarchy_is_found_by_its_controller() {
+        let hybrid = "cgroup2 /sys/fs/cgroup/unified cgroup2 rw,memory_recursiveprot 0 0\n\
+            cgroup /sys/fs/cgroup/cpu cgroup rw,cpu 0 0\n\
+            cgroup /sys/fs/cgroup/memory cgroup rw,relatime,memory 0 0\n";
+        assert_eq!(v1_mount(hybrid), Some("/sys/fs/cgroup/memory".into()));
+        assert_eq!(v1_mount(hybrid.lines().next().unwrap()), None);
+    }
+
+    #[test]
+    fn with_v2_the_controller_is_enabled_down_to_the_instance() {
+        let parent = tempfile::tempdir().unwrap();
+        let folder = parent.path().join("oast-lab/web-0");
+        fs::create_dir_all(&folder).unwrap();
+        fs::write(folder.join("memory.swap.max"), "max").unwrap();
+        limit_v2(parent.path(), &folder, 4096).unwrap();
+        for (file, expected) in [
+            ("cgroup.subtree_control", "+memory"),
+            ("oast-lab/cgroup.subtree_control", "+memory"),
+            ("oast-lab/web-0/memory.max", "4096"),
+            ("oast-lab/web-0/memory.swap.max", "0"),
+        ] {
+            let written = fs::read_to_string(parent.path().join(file));
+            assert_eq!(written.unwrap(), expected, "{file}");
+        }
+    }
+}
