@@ -121,7 +121,7 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
         let azure = config.azure.clone().map(|table| -> OpenAzure {
             Box::new(move |farm| Ok(oast_azure_farm::open(&table, farm, &reaching)?))
         });
-        oast_worker::run(config, build_info(), azure, &process)
+        oast_worker::run(config, build_info(), azure, None, &process)
             .await
             .context("run the worker")
     })

@@ -33,7 +33,7 @@ use oast_sandbox::preflight::{self, PreflightOutcome};
 use tokio_util::sync::CancellationToken;
 
 use self::demo::{DemoContext, follow_fleet};
-use self::layout::{CACHE, QuickstartLayout, cache, tail};
+use self::layout::{CACHE, QuickstartLayout, cache, permit, tail};
 use self::load::LoadGenerator;
 use self::observer::{StepCounter, VersionObserver};
 use self::report::DemoReport;
@@ -68,6 +68,9 @@ pub struct QuickstartArgs {
     /// Disk limit for the workers' caches, such as 8GiB; published images are not counted.
     #[arg(long, value_name = "SIZE", default_value_t = CACHE, value_parser = cache)]
     cache: ByteSize,
+    /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
+    #[arg(long, value_name = "HOST:PORT", value_parser = permit)]
+    permit: Vec<String>,
     /// Exit after the demo, with 0 on success and 1 on failure.
     #[arg(long)]
     exit: bool,
@@ -149,6 +152,7 @@ async fn quickstart(
     let _lock = DirLock::acquire(&root, "quickstart", &clock)?;
     let layout = QuickstartLayout::new(root, exe.clone(), args.port_base, args.cache);
     layout.check_ports()?;
+    layout.check_permits(&args.permit)?;
     let waiting = ui.wait("looking whether this machine can do it");
     let request = preflight::PreflightRequest {
         data: layout.root().to_owned(),
@@ -171,7 +175,7 @@ async fn quickstart(
     let counter = StepCounter::start(tasks)
         .await
         .context("listen for the steps")?;
-    layout.prepare(counter.address())?;
+    layout.prepare(counter.address(), &args.permit)?;
     let waiting = ui.wait("starting three members, the local cloud and two workers");
     let (farm, events) = FarmNamespace::start(FarmSpec {
         exe,

@@ -28,7 +28,7 @@ async fn start_farm(oast: &Path, database: SocketAddr) -> Result<Farm> {
         .shared_base()
         .worker(&["source", "bake", "test", "publish", "batch"])
         .cloud()
-        .cloud_extra(&format!("allow_connect = [\"{database}\"]\n"))
+        .cloud_extra(&format!("permit.connect = [\"{database}\"]\n"))
         .start()
         .await?;
     farm.apply(TEAM).await?;

@@ -10,6 +10,7 @@
 //! `oast_disk`, namespaces in `oast_sandbox`.
 
 mod active;
+pub mod app;
 pub mod backend;
 pub mod cache;
 pub mod cloud;

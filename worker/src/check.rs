@@ -23,9 +23,11 @@ use tokio::net::TcpStream;
 use crate::fleet::probe_options;
 use crate::probe;
 
+mod app;
 mod failed_units;
 mod units;
 
+pub use app::start_app;
 pub use failed_units::require_no_failed_units;
 
 /// Initial delay between tries of one check.
@@ -390,7 +392,7 @@ fn file_check_command(path: &str, contains: Option<&str>) -> String {
 }
 
 /// Quotes arbitrary text as one shell word.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 

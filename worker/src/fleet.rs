@@ -96,6 +96,7 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
         tags: team_tags(fleet.team.as_str()),
         region: set.region.as_ref().map(ToString::to_string),
         azure: fleet.azure.as_deref().cloned(),
+        local: fleet.local.as_deref().cloned(),
     }
 }
 

@@ -41,6 +41,7 @@ use tracing::info;
 
 use crate::address::MemberAddresses;
 use crate::bake::BakeContext;
+use crate::bake::app::GuestDaemon;
 use crate::bake::cache::{self, CacheError, LayerCache};
 use crate::bake::cloud::CloudBaker;
 use crate::bake::disk::DiskCache;
@@ -193,15 +194,17 @@ pub fn run(
     config: WorkerConfig,
     build: BuildInfo,
     azure: Option<OpenAzure>,
+    guest_daemon: Option<GuestDaemon>,
     process: &ProcessContext,
 ) -> LocalBoxFuture<'_, Result<(), WorkerError>> {
-    Box::pin(run_worker(config, build, azure, process))
+    Box::pin(run_worker(config, build, azure, guest_daemon, process))
 }
 
 async fn run_worker(
     config: WorkerConfig,
     build: BuildInfo,
     azure: Option<OpenAzure>,
+    guest_daemon: Option<GuestDaemon>,
     process: &ProcessContext,
 ) -> Result<(), WorkerError> {
     let name = WorkerName::new(config.name.as_str()).map_err(|err| WorkerError::Name {
@@ -348,6 +351,7 @@ async fn run_worker(
         store: store.clone(),
         finder,
         in_flight: Arc::default(),
+        guest_daemon,
         clock: clock.clone(),
         tasks: tasks.clone(),
         metrics: metrics.clone(),
@@ -379,10 +383,12 @@ async fn run_worker(
             has_gallery: machines.is_some(),
             prometheus: prometheus(&config),
         },
-        engine,
+        engine: engine.clone(),
         machines,
-        bake_context,
+        bake_context: bake_context.clone(),
         tester: ImageTester {
+            engine,
+            bake_context,
             store: store.clone(),
             disks,
             layers: layers.clone(),

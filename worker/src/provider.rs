@@ -18,7 +18,7 @@ use futures_util::stream::BoxStream;
 use oast_daemon::secret::Secret;
 use oast_http::ProbeOptions;
 use oast_model::fleet::FleetFinding;
-use oast_model::resource::{self, AzureInstances};
+use oast_model::resource::{self, AzureInstances, LocalInstances};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -95,6 +95,8 @@ pub struct SetSpec {
     pub region: Option<String>,
     /// Azure settings for its instances.
     pub azure: Option<AzureInstances>,
+    /// The local cloud's settings for its instances.
+    pub local: Option<LocalInstances>,
 }
 
 /// Where an instance's guest daemon listens, if its image has one.

@@ -28,8 +28,10 @@ use oast_model::pipeline::{BootIn, BootTest, TestSpec};
 use oast_model::task::{NamedImage, WorkOutput};
 use oast_sandbox::SandboxLauncher;
 
+use crate::bake::BakeContext;
 use crate::bake::cache::LayerCache;
 use crate::bake::disk::DiskCache;
+use crate::bake::engine::DiskEngine;
 use crate::bake::steps::run::StepContext;
 use crate::check::{self, CheckTarget};
 use crate::publish;
@@ -55,6 +57,10 @@ pub struct ImageTester {
     pub launcher: SandboxLauncher,
     /// Runs scanners.
     pub step_context: StepContext,
+    /// Runs the steps of boot tests.
+    pub engine: DiskEngine,
+    /// What the engine needs for them.
+    pub bake_context: BakeContext,
     /// Starts virtual machines.
     pub hypervisor: Hypervisor,
     /// Holds a disk that is not cached while it is tested.
@@ -186,6 +192,7 @@ impl ImageTester {
         test: &BootTest,
         image: &BakedImage,
     ) -> Result<String, AttemptError> {
+        let extra_layers = namespaces::run_steps(self, attempt, number, test, image).await?;
         let began = self.clock.monotonic();
         match test.place {
             BootIn::Namespaces => {
@@ -193,7 +200,8 @@ impl ImageTester {
                 let id = format!("{}-{number}", attempt.lease.token);
                 let traces = self.instances.instance_files(namespaces::SET, &id);
                 let trying = async {
-                    let mut guest = namespaces::start(self, attempt, id, image).await?;
+                    let mut guest =
+                        namespaces::start(self, attempt, id, image, extra_layers).await?;
                     attempt.log.engine(number, guest.boot_description());
                     let machine = guest.machine.clone();
                     let outcome = tokio::select! {
@@ -246,8 +254,10 @@ impl ImageTester {
     ) -> Result<String, AttemptError> {
         let since = || self.clock.monotonic().saturating_sub(began);
         let told = |line: String| attempt.log.engine(number, line);
-        let left = test.timeout.duration().saturating_sub(since());
-        check::pass(&*self.clock, machine, &test.checks, left, told)
+        let left = || test.timeout.duration().saturating_sub(since());
+        let written = test.checks.len();
+        let test = &check::start_app(&*self.clock, machine, test, left(), told).await?;
+        check::pass(&*self.clock, machine, &test.checks, left(), told)
             .await
             .map_err(|unmet| AttemptError::failed(unmet.to_string()))?;
         let took = since().as_secs_f64();
@@ -259,6 +269,11 @@ impl ImageTester {
             (BootIn::Azure, _) => "a new machine on Azure",
         };
         let checks = match test.checks.len() {
+            count if count < written => {
+                format!(
+                    "{count} of {written} checks passed, the others skipped for lack of settings,"
+                )
+            }
             0 => "up".to_owned(),
             1 => "its check passed".to_owned(),
             count => format!("all {count} checks passed"),

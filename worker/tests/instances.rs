@@ -37,8 +37,10 @@ use oast_disk::layer::manifest;
 use oast_disk::layer::{PackOptions, pack};
 use oast_local_cloud::instance::{RuntimeOptions, SandboxRuntime};
 use oast_local_cloud::layers::{PlainFolders, StoreLayers};
+use oast_local_cloud::permit::AddressPermits;
 use oast_local_cloud::runtime::{InstanceRuntime, LayerSource};
 use oast_local_cloud::{BootPolicy, LocalCloudConfig, RunningCloud};
+use oast_model::resource::LocalInstances;
 use oast_sandbox::{IdMap, SandboxLauncher};
 use oast_worker::provider::local::LocalProvider;
 use oast_worker::provider::{
@@ -52,6 +54,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Program of the image's unit, and what a leftover of it would look like.
 const SERVER: &str = "/usr/local/bin/oast-test-server";
 const PORT: u16 = 8080;
+/// Ports of `local.connect`: one to a permitted target, and one to a forbidden one.
+const FORWARDED: [u16; 2] = [5432, 5433];
 
 fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -95,13 +99,17 @@ fn answer(stream: TcpStream, version: &str) -> Option<()> {
         if first.contains("/crash") {
             std::process::exit(3);
         }
+        let is_relayed = first.contains("/outside");
         let mut line = String::new();
         while reader.read_line(&mut line).ok()? > 2 {
             line.clear();
         }
         let close = if n == 20 { "Connection: close\r\n" } else { "" };
         let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        let body = format!("{} {version}\n", host.trim());
+        let mut body = format!("{} {version}\n", host.trim());
+        if is_relayed {
+            body = FORWARDED.map(ask_outside).join(" ");
+        }
         write!(
             stream,
             "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n{close}\r\n{body}",
@@ -110,6 +118,16 @@ fn answer(stream: TcpStream, version: &str) -> Option<()> {
         .ok()?;
     }
     None
+}
+
+/// What a port of the instance's own loopback address answers.
+fn ask_outside(port: u16) -> String {
+    let asked = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
+        stream.write_all(b"ping")?;
+        stream.shutdown(std::net::Shutdown::Write)?;
+        std::io::read_to_string(stream)
+    });
+    asked.unwrap_or_else(|err| format!("{:?}", err.kind()))
 }
 
 // ---- the image ---------------------------------------------------------------------------------
@@ -245,7 +263,11 @@ struct Farm {
     provider: LocalProvider,
 }
 
-async fn farm(folder: &Utf8Path, layers: Arc<dyn LayerSource>) -> Result<Farm> {
+async fn farm(
+    folder: &Utf8Path,
+    layers: Arc<dyn LayerSource>,
+    permit: AddressPermits,
+) -> Result<Farm> {
     let clock = SystemClock::shared();
     let tasks = TaskRegistry::new(clock.clone(), CancellationToken::new());
     let process = ProcessContext {
@@ -263,6 +285,7 @@ async fn farm(folder: &Utf8Path, layers: Arc<dyn LayerSource>) -> Result<Farm> {
         store_dir: folder.join("store"),
         token_file,
         boot: BootPolicy::Units,
+        permit,
         ..LocalCloudConfig::default()
     };
     let idmap = IdMap::detect()?;
@@ -291,7 +314,12 @@ async fn farm(folder: &Utf8Path, layers: Arc<dyn LayerSource>) -> Result<Farm> {
 }
 
 async fn cloud_until_killed(folder: &Utf8Path, layers: &Utf8Path) -> Result<()> {
-    let farm = farm(folder, Arc::new(PlainFolders(layers.to_owned()))).await?;
+    let farm = farm(
+        folder,
+        Arc::new(PlainFolders(layers.to_owned())),
+        AddressPermits::default(),
+    )
+    .await?;
     farm.fill(2).await?;
     println!("serving");
     std::future::pending().await
@@ -320,6 +348,7 @@ impl Farm {
             tags: BTreeMap::new(),
             region: None,
             azure: None,
+            local: None,
         })
     }
 
@@ -508,6 +537,9 @@ async fn all() -> Result<()> {
     let replacement = units_of_an_image_run_and_are_replaced_without_a_failed_request(&folder);
     runner.run(name, replacement).await;
     let layers = folder.join("layers");
+    let name = "an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init";
+    let outbound = an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(&folder);
+    runner.run(name, outbound).await;
     let kill = async { nothing_is_left_of_a_killed_cloud(&folder.join("killed"), &layers) };
     runner.run("nothing_is_left_of_a_killed_cloud", kill).await;
     Ok(runner.finish()?)
@@ -517,7 +549,7 @@ async fn units_of_an_image_run_and_are_replaced_without_a_failed_request(
     folder: &Utf8Path,
 ) -> Result<()> {
     let layers = Arc::new(stored(folder, IdMap::detect()?)?);
-    let farm = farm(&folder.join("units"), layers).await?;
+    let farm = farm(&folder.join("units"), layers, AddressPermits::default()).await?;
     let began = Instant::now();
     let address = farm.fill(3).await?;
     println!("3 instances serve after {:?}", began.elapsed());
@@ -560,6 +592,56 @@ async fn units_of_an_image_run_and_are_replaced_without_a_failed_request(
     farm.end().await?;
     ensure!(leftovers(SERVER)?.is_empty(), "{:?}", leftovers(SERVER)?);
     Ok(())
+}
+
+async fn an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(
+    folder: &Utf8Path,
+) -> Result<()> {
+    let (database, other) = (
+        TcpListener::bind("127.0.0.1:0")?,
+        TcpListener::bind("127.0.0.1:0")?,
+    );
+    let targets = [database.local_addr()?, other.local_addr()?].map(|at| at.to_string());
+    std::thread::spawn(move || {
+        let (mut stream, _) = database.accept()?;
+        let question = std::io::read_to_string(&stream)?;
+        write!(stream, "{question}-pong")
+    });
+    let permit = AddressPermits {
+        connect: vec![targets[0].parse().map_err(anyhow::Error::msg)?],
+        listen: Vec::new(),
+    };
+    let layers = folder.join("layers");
+    fs::create_dir_all(layers.join("daemon/usr/lib/oast"))?;
+    fs::write(layers.join("daemon/usr/lib/oast/app.json"), "{}")?;
+    let farm = farm(
+        &folder.join("outbound"),
+        Arc::new(PlainFolders(layers)),
+        permit,
+    )
+    .await?;
+    let ports = FORWARDED.map(|port| port.to_string());
+    let spec = SetSpec {
+        local: Some(LocalInstances {
+            connect: ports.into_iter().zip(targets).collect(),
+            memory: None,
+        }),
+        ..farm.spec()?
+    };
+    let set = farm.provider.ensure_set("set", &spec).await?;
+    farm.provider
+        .create(&target("create", 0), &version("app"))
+        .await?;
+    farm.wait(|f| serving(f) == 1).await?;
+    let answer = get(set.address.context("an address")?, "/outside")?;
+    ensure!(answer == "ping-pong ConnectionRefused", "{answer}");
+    let refused = farm.provider.prefetch(&version("daemon")).await;
+    let refused = refused.err().context("units cannot run the daemon")?;
+    ensure!(
+        refused.reason.contains("`app` needs its own systemd"),
+        "{refused}"
+    );
+    farm.end().await
 }
 
 fn nothing_is_left_of_a_killed_cloud(place: &Utf8Path, layers: &Utf8Path) -> Result<()> {

@@ -15,6 +15,7 @@ use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::{Clock, SystemClock};
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
+use oast_local_cloud::permit::TargetRule;
 use oast_model::digest::Digest;
 use oast_model::units::ByteSize;
 use oast_sandbox::isolate::{ChildSpec, FarmNamespace};
@@ -62,6 +63,11 @@ pub fn cache(text: &str) -> Result<ByteSize, String> {
             "{CACHE_MIN} or more: less does not hold the workers' images"
         )),
     }
+}
+
+/// Parses a value of `--permit`.
+pub fn permit(text: &str) -> Result<String, String> {
+    text.parse::<TargetRule>().map(|_| text.to_owned())
 }
 
 /// A port that is already in use, found before anything was started.
@@ -144,14 +150,30 @@ impl QuickstartLayout {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.base_port.saturating_add(offset)))
     }
 
-    /// Checks that every port is free.
-    pub fn check_ports(&self) -> Result<(), PortTaken> {
+    /// The addresses of the members, the local cloud and the workers.
+    fn own_addresses(&self) -> Vec<SocketAddr> {
         let mut addresses: Vec<SocketAddr> = (1..=MEMBERS).map(|id| self.member(id)).collect();
         addresses.extend((1..=MEMBERS).map(|id| self.farm_port(id)));
         addresses.push(self.cloud());
         addresses.extend((1..=WORKERS).map(|number| self.worker_port(number)));
-        addresses.push(self.fleet());
-        for address in addresses {
+        addresses
+    }
+
+    /// Checks that no value of `--permit` opens the farm itself to instances.
+    pub fn check_permits(&self, permits: &[String]) -> anyhow::Result<()> {
+        let own = self.own_addresses();
+        for text in permits {
+            let rule: TargetRule = text.parse().map_err(anyhow::Error::msg)?;
+            if own.iter().any(|address| rule.covers(&address.to_string())) {
+                bail!("--permit {text} is a port of this farm, which instances must not reach");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that every port is free.
+    pub fn check_ports(&self) -> Result<(), PortTaken> {
+        for address in self.own_addresses().into_iter().chain([self.fleet()]) {
             if TcpListener::bind(address).is_err() {
                 return Err(PortTaken {
                     port: address.port(),
@@ -163,7 +185,7 @@ impl QuickstartLayout {
 
     /// Creates directories, tokens, certificates and configuration files. Existing tokens and the
     /// CA are kept.
-    pub fn prepare(&self, counter: SocketAddr) -> anyhow::Result<()> {
+    pub fn prepare(&self, counter: SocketAddr, permits: &[String]) -> anyhow::Result<()> {
         for folder in ["logs", "config", "store", "tokens"] {
             let path = self.root.join(folder);
             fs::DirBuilder::new()
@@ -196,7 +218,7 @@ impl QuickstartLayout {
                 &self.worker_config(number, counter),
             )?;
         }
-        self.write_config("local-cloud", &self.cloud_config())
+        self.write_config("local-cloud", &self.cloud_config(permits))
     }
 
     /// Issues new certificates at every start, because the old ones may have expired and issuing is
@@ -337,9 +359,10 @@ impl QuickstartLayout {
         )
     }
 
-    fn cloud_config(&self) -> String {
+    fn cloud_config(&self, permits: &[String]) -> String {
         format!(
-            "farm = \"{}\"\nlisten = \"{}\"\ndata_dir = {}\nstore_dir = {}\ntoken_file = {}\n",
+            "farm = \"{}\"\nlisten = \"{}\"\ndata_dir = {}\nstore_dir = {}\ntoken_file = {}\n\n\
+             [permit]\nconnect = {permits:?}\n",
             self.farm(),
             self.cloud(),
             self.path("cloud"),
@@ -399,4 +422,26 @@ pub fn tail(path: &Path, lines: usize) -> String {
     let text = fs::read_to_string(path).unwrap_or_default();
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use oast_local_cloud::LocalCloudConfig;
+
+    use super::*;
+
+    #[test]
+    fn permitted_targets_reach_the_local_cloud_and_are_never_the_farms_own() {
+        let layout = QuickstartLayout::new("/farm".into(), "/oast".into(), 9000, CACHE);
+        let permits = ["localhost:5432".to_owned()];
+        layout.check_permits(&permits).unwrap();
+        let config: LocalCloudConfig = toml::from_str(&layout.cloud_config(&permits)).unwrap();
+        assert!(config.permit.allows_target("127.0.0.1:5432"));
+        assert!(
+            layout
+                .check_permits(&["localhost:9001".to_owned()])
+                .is_err()
+        );
+        assert!(permit("127.0.0.1").is_err());
+    }
 }

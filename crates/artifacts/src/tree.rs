@@ -137,6 +137,14 @@ impl TreeEntry {
 }
 
 impl SourceTree {
+    /// A tree without files.
+    pub fn empty() -> SourceTree {
+        SourceTree {
+            version: VERSION,
+            entries: Vec::new(),
+        }
+    }
+
     /// The entries, sorted by path.
     pub fn entries(&self) -> &[TreeEntry] {
         &self.entries

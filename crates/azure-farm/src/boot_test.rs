@@ -99,9 +99,15 @@ pub(crate) async fn run_tests(
             count: AtomicU32::new(0),
         }),
     };
-    for test in tests {
+    for (index, test) in tests.iter().enumerate() {
         let told = |line: String| attempt.log.engine(0, line);
         let limit = test.timeout.duration();
+        let mut test = test.clone();
+        // The tests share this VM, and have the same commands.
+        if index > 0 {
+            test.setup.before.clear();
+        }
+        let test = &check::start_app(&*bakes.clock, &machine, &test, limit, told).await?;
         check::pass(&*bakes.clock, &machine, &test.checks, limit, told)
             .await
             .map_err(|unmet| AttemptError::failed(format!("on a new machine: {unmet}")))?;

@@ -278,6 +278,7 @@ impl Bench {
             first: None,
             tags: [("team".to_owned(), "shop".to_owned())].into(),
             region: Some(REGION.to_owned()),
+            local: None,
             azure: Some(AzureInstances {
                 adopt: false,
                 options: Default::default(),

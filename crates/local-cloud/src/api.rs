@@ -17,6 +17,7 @@ use oast_proto::localcloud::v1 as wire;
 use oast_proto::localcloud::v1::local_cloud_server::LocalCloud;
 
 use super::cloud::{CloudError, CloudHandle, InstanceAction, InstanceCall};
+use super::examine::SetObstacle;
 use super::view::LocalInstanceView;
 
 mod convert;
@@ -153,6 +154,7 @@ impl LocalCloud for CloudApi {
             action: InstanceAction::Create {
                 image: call.image.map(convert::image),
                 held: call.held,
+                identity: convert::identity(call.identity),
             },
         })
         .await
@@ -172,7 +174,10 @@ impl LocalCloud for CloudApi {
             set: call.set,
             id: call.id,
             if_match: call.if_match,
-            action: InstanceAction::Reimage(convert::image(image)),
+            action: InstanceAction::Reimage {
+                image: convert::image(image),
+                identity: convert::identity(call.identity),
+            },
         })
         .await
     }
@@ -286,6 +291,29 @@ impl LocalCloud for CloudApi {
             Err(status::of(CloudError::NotFound(format!("set {set}"))))
         });
         Ok(Response::new(Box::pin(states.chain(gone))))
+    }
+
+    async fn examine_set(
+        &self,
+        request: Request<wire::ExamineSetRequest>,
+    ) -> Result<Response<wire::ExamineSetResponse>, Status> {
+        let spec = convert::set_spec(request.into_inner().spec);
+        let spec = spec.map_err(|err| status::of(err.into()))?;
+        let found = self.cloud.examine(&spec).into_iter();
+        let obstacles = found.map(|SetObstacle { problem, fix }| wire::Obstacle { problem, fix });
+        let obstacles = obstacles.collect();
+        Ok(Response::new(wire::ExamineSetResponse { obstacles }))
+    }
+
+    async fn check_proof(
+        &self,
+        request: Request<wire::CheckProofRequest>,
+    ) -> Result<Response<wire::CheckProofResponse>, Status> {
+        let call = request.into_inner();
+        let view = self.find(&call.set, &call.id).await.map_err(status::of)?;
+        let guest = view.record.guest;
+        let valid = guest.is_some_and(|guest| guest.is_proof(&call.binding, &call.proof));
+        Ok(Response::new(wire::CheckProofResponse { valid }))
     }
 
     async fn prefetch(

@@ -136,6 +136,11 @@ impl PoolBackend {
     /// No boot is attached (reported as a refused connection), or the instance did not accept the
     /// connection.
     pub async fn connect(&self) -> io::Result<TcpStream> {
+        self.connect_to(None).await
+    }
+
+    /// Like [`PoolBackend::connect`], but to this port if one is given.
+    pub(super) async fn connect_to(&self, port: Option<u16>) -> io::Result<TcpStream> {
         let target = self
             .target
             .read()
@@ -147,7 +152,7 @@ impl PoolBackend {
                 "no boot is running",
             ));
         };
-        target.dial.dial(target.port).await
+        target.dial.dial(port.unwrap_or(target.port)).await
     }
 
     /// The current verdict.

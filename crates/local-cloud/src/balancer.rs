@@ -50,7 +50,7 @@ const BUFFER: usize = 16 << 10;
 /// Maximum open connections. Further ones are reset.
 pub const CONNECTIONS_MAX: usize = 8192;
 /// The delay after a failed accept (out of descriptors), which prevents a busy loop.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The balancer's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -294,9 +294,11 @@ impl Drop for OpenConnection<'_> {
     }
 }
 
-/// Accepts on an instance's direct address and connects to exactly that instance.
+/// Accepts on an instance's direct address and connects to exactly that instance: to `port`, or
+/// to the one that it serves.
 pub async fn run_direct(
     listener: TcpListener,
+    port: Option<u16>,
     backend: Arc<PoolBackend>,
     clock: SharedClock,
     tasks: TaskRegistry,
@@ -315,7 +317,8 @@ pub async fn run_direct(
         let (backend, clock, stop) = (Arc::clone(&backend), clock.clone(), stop.clone());
         tasks.spawn("direct connection", TaskPolicy::BACKGROUND, async move {
             // Ignore health and draining, because this address exists to inspect an instance.
-            let Ok(Ok(server)) = timeout(&*clock, DIAL_TIMEOUT, backend.connect()).await else {
+            let Ok(Ok(server)) = timeout(&*clock, DIAL_TIMEOUT, backend.connect_to(port)).await
+            else {
                 reset(&client);
                 return;
             };
@@ -331,7 +334,7 @@ pub async fn run_direct(
 
 /// Makes closing `stream` send a reset, so that the client does not mistake it for an empty
 /// response.
-fn reset(stream: &TcpStream) {
+pub(crate) fn reset(stream: &TcpStream) {
     let _ = rustix::net::sockopt::set_socket_linger(stream, Some(Duration::ZERO));
 }
 

@@ -25,7 +25,10 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 
 use super::driver::{DriverReport, InstanceIdentity};
+use super::examine::{self, SetObstacle};
+use super::guest::GuestCredentials;
 use super::health::HealthVerdict;
+use super::permit::AddressPermits;
 use super::record::{BootCaller, Etag, InstanceRecord, RecentOperations, SetRecord};
 use super::runtime::{BootError, InstanceRuntime};
 use super::spec::{self, InstanceImage, InvalidSpec, LocalSetSpec};
@@ -98,9 +101,16 @@ pub enum InstanceAction {
         image: Option<InstanceImage>,
         /// Whether the instance gets no connections until it is undrained.
         held: bool,
+        /// The identity document for its guest daemon, if the image has one.
+        identity: Option<String>,
     },
     /// Replace its root.
-    Reimage(InstanceImage),
+    Reimage {
+        /// The new image.
+        image: InstanceImage,
+        /// The identity document for its guest daemon, if the image has one.
+        identity: Option<String>,
+    },
     /// Reboot the instance from its current image.
     Restart,
     /// Give it no new connections.
@@ -161,6 +171,7 @@ enum CloudEvent {
 pub struct CloudHandle {
     events: mpsc::Sender<CloudEvent>,
     runtime: Arc<dyn InstanceRuntime>,
+    permits: Arc<AddressPermits>,
 }
 
 impl std::fmt::Debug for CloudEvent {
@@ -256,6 +267,13 @@ impl CloudHandle {
         Ok(self.runtime.prefetch(image).await?)
     }
 
+    /// What this cloud would not permit or cannot provide of a set.
+    #[must_use]
+    pub fn examine(&self, spec: &LocalSetSpec) -> Vec<SetObstacle> {
+        let memory_problem = self.runtime.memory_problem();
+        examine::obstacles(&self.permits, spec, memory_problem.as_deref())
+    }
+
     async fn send_request<T>(
         &self,
         event: impl FnOnce(ReplySender<T>) -> CloudEvent,
@@ -274,6 +292,7 @@ impl CloudHandle {
 struct CloudContext {
     store: CloudStore,
     runtime: Arc<dyn InstanceRuntime>,
+    permits: Arc<AddressPermits>,
     clock: SharedClock,
     tasks: TaskRegistry,
     stop: CancellationToken,
@@ -328,6 +347,7 @@ impl LocalCloud {
     pub async fn start(
         store: CloudStore,
         runtime: Arc<dyn InstanceRuntime>,
+        permits: AddressPermits,
         clock: SharedClock,
         tasks: TaskRegistry,
     ) -> Result<(CloudHandle, LocalCloud), CloudError> {
@@ -335,7 +355,9 @@ impl LocalCloud {
         let (reports_to, reports) = mpsc::channel(QUEUE);
         let (verdicts_to, verdicts) = mpsc::channel(QUEUE);
         let (drains_to, drains) = mpsc::channel(QUEUE);
+        let permits = Arc::new(permits);
         let shared = CloudContext {
+            permits: Arc::clone(&permits),
             store,
             runtime: Arc::clone(&runtime),
             clock,
@@ -356,6 +378,7 @@ impl LocalCloud {
                 shared.clock.clone(),
                 shared.tasks.clone(),
                 shared.stop.clone(),
+                Arc::clone(&permits),
             ),
             shared,
             sets: BTreeMap::new(),
@@ -385,6 +408,7 @@ impl LocalCloud {
             CloudHandle {
                 events: events_to,
                 runtime,
+                permits,
             },
             cloud,
         ))
@@ -470,7 +494,7 @@ impl LocalCloud {
             let number = self.spent.allocate_number();
             let mut record = SetRecord {
                 etag: Etag::initial(number).next(),
-                address: Some(slot.address),
+                address: slot.as_ref().map(|slot| slot.address),
                 operations: RecentOperations::default(),
                 deleting: false,
                 spec,
@@ -482,11 +506,13 @@ impl LocalCloud {
                 s.save_set(&saved)
             };
             if let Err(err) = self.shared.save(save).await {
-                self.balancers.release(slot);
+                if let Some(slot) = slot {
+                    self.balancers.release(slot);
+                }
                 return Err(err);
             }
             let name = record.spec.name.clone();
-            let set = CloudSet::new(record, Ok(slot));
+            let set = CloudSet::new(record, slot.ok_or_else(String::new));
             let view = set.view();
             set.publish();
             tracing::info!(set = %name, address = ?view.address, "Scale set made.");
@@ -498,8 +524,9 @@ impl LocalCloud {
         }
         set.ensure_not_deleting()?;
         check_etag(&what, set.record.etag, if_match)?;
-        let slot = if set.must_move(&spec) {
-            Some(self.balancers.acquire(&spec).await?)
+        let must_move = set.must_move(&spec);
+        let slot = if must_move {
+            self.balancers.acquire(&spec).await?
         } else {
             None
         };
@@ -509,8 +536,8 @@ impl LocalCloud {
         };
         record.etag = record.etag.next();
         record.operations.accept(operation_id);
-        if let Some(slot) = &slot {
-            record.address = Some(slot.address);
+        if must_move {
+            record.address = slot.as_ref().map(|slot| slot.address);
         }
         let saved = record.clone();
         if let Err(err) = self.shared.save(move |s| s.save_set(&saved)).await {
@@ -565,7 +592,11 @@ impl LocalCloud {
         let Some(instance) = set.instances.get_mut(&call.id) else {
             return match call.action {
                 _ if self.spent.seen(&call.operation_id) => Err(CloudError::Gone(what)),
-                InstanceAction::Create { ref image, held } => {
+                InstanceAction::Create {
+                    ref image,
+                    held,
+                    ref identity,
+                } => {
                     set.ensure_not_deleting()?;
                     spec::validate_name("id", &call.id, spec::INSTANCE_ID_MAX)?;
                     let image = image
@@ -593,6 +624,7 @@ impl LocalCloud {
                         InstanceRecord::new(&call.set, &call.id, number, image, &caller);
                     // Set at creation, because the caller may die before its next call.
                     record.draining = held;
+                    record.guest = identity.clone().map(GuestCredentials::issue);
                     let instance = CloudInstance::create(&self.shared, set, record).await?;
                     tracing::info!(set = %call.set, instance = %call.id, image_version = %instance.record.image.version, "Instance is being created.");
                     let view = instance.view();
@@ -625,8 +657,9 @@ impl LocalCloud {
         let mut record = instance.record.clone();
         match call.action {
             InstanceAction::Create { .. } => unreachable!("answered above"),
-            InstanceAction::Reimage(image) => {
+            InstanceAction::Reimage { image, identity } => {
                 image.validate()?;
+                record.guest = identity.map(GuestCredentials::issue);
                 record.reimage(image, &caller);
             }
             InstanceAction::Restart => record.restart(&caller),
@@ -665,6 +698,16 @@ impl LocalCloud {
                 tracing::error!(set = %identity.set, instance = %identity.id, %err, "Record of a deleted instance could not be removed.");
             }
             return;
+        }
+        if matches!(report, DriverReport::Started { boot, .. } if boot == instance.record.boot) {
+            let record = instance.record.clone();
+            if let Err(err) = self
+                .shared
+                .save(move |s| s.prune_guest_state(&record))
+                .await
+            {
+                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "The state of a replaced machine could not be removed.");
+            }
         }
         if instance.on_report(report) {
             let saved = instance.record.clone();

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use oast_daemon::clock::SharedClock;
 
 use super::backend::PoolBackend;
-use super::runtime::{BootError, BootMode, BootSpec, InstanceRuntime, RunningBoot};
+use super::runtime::{BootError, BootMode, BootOptions, BootSpec, InstanceRuntime, RunningBoot};
 use super::spec::InstanceImage;
 
 /// The desired state of an instance.
@@ -29,6 +29,8 @@ pub struct InstanceGoal {
     pub boot: u64,
     /// The image to boot.
     pub image: InstanceImage,
+    /// What the boot gets besides its image.
+    pub options: BootOptions,
     /// The port that the instance serves on.
     pub service_port: u16,
     /// Whether the instance should be deleted.
@@ -157,6 +159,7 @@ impl InstanceDriver {
             number,
             boot: goal.boot,
             image: goal.image.clone(),
+            options: goal.options.clone(),
         };
         let prepared = self.runtime.prepare(spec).await?;
         let gap_began = self.clock.monotonic();

@@ -22,6 +22,7 @@ use oast_daemon::clock::{Clock, SharedClock, timeout};
 use oast_http::{ByteStream, HttpError, InstanceProbe, ProbeFailure};
 
 use super::backend::{BackendHealth, PoolBackend};
+use super::guest::HEALTH_PORT;
 use super::spec::LocalHealthCheck;
 
 /// How long a boot may stay unresponsive before it is unhealthy.
@@ -53,6 +54,9 @@ pub(super) enum CheckError {
     Io(io::ErrorKind),
     #[error("{0}")]
     Response(String),
+    /// The guest daemon answers before its services have their settings.
+    #[error("{0}")]
+    NotReady(String),
     #[error("{0}")]
     Broken(ProbeFailure),
 }
@@ -220,13 +224,17 @@ async fn probe(
 
 async fn send_probe(backend: &PoolBackend, check: &LocalHealthCheck) -> Result<(), CheckError> {
     if check.path.is_empty() {
-        let connected = backend.connect().await;
+        let connected = backend.connect_to(check.port).await;
         return connected.map(drop).map_err(|err| connect_error(&err));
     }
-    request(check, backend.port(), || backend.connect()).await
+    let port = check.port.unwrap_or_else(|| backend.port());
+    match request(check, port, || backend.connect_to(check.port)).await {
+        Err(CheckError::Response(text)) if port == HEALTH_PORT => Err(CheckError::NotReady(text)),
+        other => other,
+    }
 }
 
-/// Sends the check's request. `connect` opens a connection to the served `port`.
+/// Sends the check's request. `connect` opens a connection to `port`.
 async fn request<S, F>(
     check: &LocalHealthCheck,
     port: u16,

@@ -11,7 +11,9 @@
 //! that init stays up. Otherwise the enabled application units are read and run (`units`). Under
 //! `auto`, an init that exits right after starting is abandoned permanently in favour of units.
 //! Every instance's state includes the mode that ran. An instance's root is re-created for each
-//! boot, so its writes are lost, as with a reimage.
+//! boot, so its writes are lost, as with a reimage. Only the guest daemon's state is kept.
+//!
+//! The guest daemon and a memory limit need the image's init. They never fall back to units.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -29,10 +31,12 @@ use oast_sandbox::{
     Cgroup, IdMap, OverlayMount, Sandbox, SandboxLauncher, SandboxOutput, SandboxRoot, SandboxSpec,
     cgroup,
 };
+use tokio_util::sync::DropGuard;
 
 use super::BootPolicy;
 use super::agents;
 use super::backend::Dial;
+use super::guest;
 use super::runtime::{
     BootError, BootMode, BootSpec, InstanceRuntime, LayerSource, PreparedBoot, RunningBoot,
 };
@@ -40,12 +44,14 @@ use super::spec::InstanceImage;
 use super::units::{self, ImageTree};
 
 mod console;
+mod outbound;
 
 /// Arguments for an image's init, as on a kernel command line. A namespace has no link that
 /// networkd could bring up, so waiting for one would block units that need the network.
 const INIT_ARGUMENTS: [&str; 1] = ["systemd.mask=systemd-networkd-wait-online.service"];
 
-/// The grace period for an orderly shutdown before the instance is killed.
+/// The grace period for an orderly shutdown before the instance is killed, in addition to the stop
+/// timeouts of its services.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// An init that exits sooner than this has failed to boot.
 const INIT_PROOF: Duration = Duration::from_millis(250);
@@ -88,7 +94,10 @@ struct RuntimeHost {
     boot: BootPolicy,
     clock: SharedClock,
     tasks: TaskRegistry,
-    /// Under `auto`: an init was tried on this host and exited.
+    /// Why no image's init can run here.
+    init_problem: Option<String>,
+    /// Under `auto`: an init was tried on this host and exited, or this process has no more than a
+    /// delegated control group.
     init_failed: AtomicBool,
     /// An init has stayed up on this host, so later ones are not checked.
     init_proven: AtomicBool,
@@ -129,7 +138,18 @@ impl SandboxRuntime {
         remove_tree(&folder).map_err(|err| BootError::system(format!("empty {folder}"), err))?;
         let made = std::fs::create_dir_all(&folder);
         made.map_err(|err| BootError::system(format!("make {folder}"), err))?;
+        let init_problem = match (boot, &groups) {
+            (BootPolicy::Units, _) => Some(
+                "the local cloud is configured with `boot = \"units\"`; set `boot = \"auto\"`"
+                    .to_owned(),
+            ),
+            (_, Err(fault)) => Some(format!(
+                "this host gives instances no control groups ({fault}); run Oast as root, under its systemd units, or with `systemd-run --user --scope -p Delegate=yes`"
+            )),
+            (_, Ok(())) => None,
+        };
         let host = RuntimeHost {
+            init_problem,
             idmap: launcher.idmap(),
             launcher,
             layers,
@@ -138,7 +158,7 @@ impl SandboxRuntime {
             boot,
             clock,
             tasks,
-            init_failed: AtomicBool::new(groups.is_err()),
+            init_failed: AtomicBool::new(groups.is_err() || cgroup::is_delegated()),
             init_proven: AtomicBool::new(false),
         };
         Ok(SandboxRuntime {
@@ -186,16 +206,21 @@ impl InstanceRuntime for SandboxRuntime {
         })
     }
 
+    fn memory_problem(&self) -> Option<String> {
+        let of_controller = || cgroup::can_limit_memory().err().map(|f| f.to_string());
+        self.host.init_problem.clone().or_else(of_controller)
+    }
+
     fn prefetch<'a>(&'a self, image: &'a InstanceImage) -> BoxFuture<'a, Result<(), BootError>> {
         let (host, image) = (Arc::clone(&self.host), image.clone());
         Box::pin(async move {
             let tasks = host.tasks.clone();
-            let fetched = tasks
-                .blocking("unpack layers", move || host.roots(&image))
-                .await;
-            fetched
-                .map_err(|lost| BootError::system("unpack layers", lost))?
-                .map(drop)
+            let fetching = move || {
+                let tree = ImageTree::new(host.roots(&image)?, image.base_layers);
+                host.require_init_for_daemon(&tree).map(drop)
+            };
+            let fetched = tasks.blocking("unpack layers", fetching).await;
+            fetched.map_err(|lost| BootError::system("unpack layers", lost))?
         })
     }
 
@@ -213,6 +238,16 @@ impl RuntimeHost {
                 image: format!("{}:{}", image.name, image.version),
                 reason,
             })
+    }
+
+    /// Whether an image has the guest daemon. Refuses one that does if its init cannot run here.
+    fn require_init_for_daemon(&self, tree: &ImageTree) -> Result<bool, BootError> {
+        match (guest::is_installed(tree), &self.init_problem) {
+            (true, Some(cause)) => Err(BootError::Refused(format!(
+                "an image with `app` needs its own systemd, which cannot run here: {cause}"
+            ))),
+            (has_daemon, _) => Ok(has_daemon),
+        }
     }
 
     /// Removes a directory off the async threads. A failure is logged, and the next start cleans
@@ -248,12 +283,17 @@ struct ReadySandbox {
     /// The script to run without the image's init. Its error matters only if that mode is used.
     units: Result<String, BootError>,
     has_init: bool,
+    /// It has the guest daemon or a memory limit.
+    needs_init: bool,
+    /// The longest stop timeout of its services.
+    stop_timeout: Duration,
     started: bool,
 }
 
 impl ReadySandbox {
     fn make(host: Arc<RuntimeHost>, spec: BootSpec) -> Result<ReadySandbox, BootError> {
-        let roots = host.roots(&spec.image)?;
+        let mut roots = host.roots(&spec.image)?;
+        roots.extend(spec.options.extra_layers.iter().cloned());
         let folder = host
             .folder
             .join(&spec.set)
@@ -263,6 +303,15 @@ impl ReadySandbox {
         remove_tree(&folder).map_err(|err| BootError::system(format!("empty {folder}"), err))?;
         let tree = ImageTree::new(roots.clone(), spec.image.base_layers);
         let has_init = tree.exists("/sbin/init");
+        let has_daemon = host.require_init_for_daemon(&tree)?;
+        let has_limit = spec.options.memory.is_some();
+        if has_limit && (!has_init || host.init_problem.is_some()) {
+            let cause = host.init_problem.as_deref();
+            let cause = cause.unwrap_or("the image has no /sbin/init");
+            let reason = format!("`local.memory` needs the image's own init: {cause}");
+            return Err(BootError::Refused(reason));
+        }
+        let stop_timeout = guest::stop_timeout(&tree);
         let units = units::plan(&tree)
             .map_err(|refused| BootError::Refused(refused.to_string()))
             .and_then(|plan| plan.script().map_err(|r| BootError::Refused(r.to_string())));
@@ -275,6 +324,8 @@ impl ReadySandbox {
             tree,
             units,
             has_init,
+            needs_init: has_daemon || has_limit,
+            stop_timeout,
             started: false,
         };
         if ready.mode() == BootMode::Units {
@@ -286,6 +337,7 @@ impl ReadySandbox {
 
     fn mode(&self) -> BootMode {
         match self.host.boot {
+            _ if self.needs_init => BootMode::Init,
             BootPolicy::Units => BootMode::Units,
             BootPolicy::Init => BootMode::Init,
             BootPolicy::Auto if self.has_init && !self.host.init_failed.load(Ordering::Acquire) => {
@@ -322,8 +374,13 @@ impl ReadySandbox {
                 let group = Cgroup {
                     farm: self.host.farm.clone(),
                     name,
+                    memory: self.spec.options.memory,
                 };
                 let mut spec = SandboxSpec::instance(root, &hostname, group);
+                if let Some((credentials, state)) = &self.spec.options.guest {
+                    guest::provide(&mut spec, credentials, state, self.host.idmap)
+                        .map_err(|err| BootError::system(format!("prepare {state}"), err))?;
+                }
                 spec.command.extend(INIT_ARGUMENTS.map(str::to_owned));
                 spec
             }
@@ -360,7 +417,11 @@ impl ReadySandbox {
         let dialer = NamespaceDialer::enter(namespace)
             .await
             .map_err(|err| failed("enter the instance's network", &err))?;
+        let (targets, host) = (&self.spec.options.connect, &self.host);
+        let outbound = outbound::forward(&dialer, targets, &host.clock, &host.tasks).await?;
         Ok(LiveSandbox {
+            outbound,
+            stop_timeout: self.stop_timeout,
             host: Arc::clone(&self.host),
             folder: self.folder.clone(),
             sandbox,
@@ -431,6 +492,7 @@ impl PreparedBoot for ReadySandbox {
             let mode = self.mode();
             let fall_back = self.host.boot == BootPolicy::Auto
                 && mode == BootMode::Init
+                && !self.needs_init
                 && !self.host.init_proven.load(Ordering::Acquire);
             let first = match self.boot(mode).await {
                 Ok(live) if fall_back => live.confirm_started().await,
@@ -468,6 +530,9 @@ struct LiveSandbox {
     dialer: Arc<NamespaceDialer>,
     mode: BootMode,
     tail: console::ConsoleTail,
+    /// Keeps the forwarded ports open.
+    outbound: DropGuard,
+    stop_timeout: Duration,
 }
 
 impl LiveSandbox {
@@ -515,19 +580,29 @@ impl RunningBoot for LiveSandbox {
                 host,
                 folder,
                 mut sandbox,
+                outbound,
+                stop_timeout,
                 ..
             } = *self;
             sandbox.stop();
-            if timeout(&*host.clock, STOP_GRACE, sandbox.wait())
-                .await
-                .is_err()
-            {
+            let grace = async {
+                // This process's own shutdown has a deadline that stop timeouts would exceed.
+                let shutdown = host.tasks.cancelled();
+                let waiting = host.clock.sleep(stop_timeout);
+                shutdown.run_until_cancelled(waiting).await;
+                host.clock.sleep(STOP_GRACE).await;
+            };
+            let has_stopped = tokio::select! {
+                _ = sandbox.wait() => true,
+                () = grace => false,
+            };
+            if !has_stopped {
                 sandbox.kill();
                 if let Err(err) = sandbox.wait().await {
                     tracing::warn!(%folder, err = %chain(&err), "Instance did not shut down cleanly.");
                 }
             }
-            drop(sandbox);
+            drop((sandbox, outbound));
             // Remove it in the background, because deleting thousands of files must not delay the
             // next boot.
             let discard = host.discard(folder);

@@ -42,9 +42,12 @@ pub mod backend;
 pub mod balancer;
 pub mod cloud;
 pub mod driver;
+pub mod examine;
+pub mod guest;
 pub mod health;
 pub mod instance;
 pub mod layers;
+pub mod permit;
 pub mod record;
 pub mod runtime;
 pub mod spec;
@@ -57,6 +60,7 @@ use instance::{RuntimeOptions, SandboxRuntime};
 use layers::StoreLayers;
 use oast_daemon::process::ProcessContext;
 use oast_sandbox::{IdMap, SandboxLauncher};
+use permit::AddressPermits;
 use runtime::{BootError, InstanceRuntime};
 use store::{CloudStore, CloudStoreError};
 use view::{LocalInstanceView, LocalPhase};
@@ -79,13 +83,16 @@ pub struct LocalCloudConfig {
     pub store_dir: Utf8PathBuf,
     /// File with the bearer token of the control API, at least 16 characters. No default.
     pub token_file: Utf8PathBuf,
-    /// How images are booted. Default `auto`.
+    /// How images are booted: `init` runs the image's init, `units` runs its enabled units, and
+    /// `auto` prefers `init`. Images with `app` need their init. Default `auto`.
     pub boot: BootPolicy,
     /// Names this cloud's control groups on the machine: letters, digits and dashes. Empty takes
     /// a name that is derived from `data_dir`. Default empty.
     pub farm: String,
     /// Connection limits and timeouts.
     pub limits: PortLimits,
+    /// The addresses that fleets may connect to and listen on.
+    pub permit: AddressPermits,
 }
 
 /// How images are booted.
@@ -111,6 +118,7 @@ impl Default for LocalCloudConfig {
             boot: BootPolicy::default(),
             farm: String::new(),
             limits: PortLimits::default(),
+            permit: AddressPermits::default(),
         }
     }
 }
@@ -130,6 +138,11 @@ impl Validate for LocalCloudConfig {
             self.farm.chars().all(plain),
             "farm",
             "must be letters, digits and dashes",
+        );
+        problems.require(
+            !self.permit.allows_target(&self.listen.to_string()),
+            "permit.connect",
+            "must not include the address of the control API",
         );
         self.limits.validate(problems);
     }
@@ -281,6 +294,7 @@ pub async fn start(
     let (handle, cloud) = LocalCloud::start(
         store,
         runtime()?,
+        config.permit.clone(),
         process.clock.clone(),
         process.tasks.clone(),
     )

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::guest::GuestCredentials;
 use super::spec::{InstanceImage, LocalSetSpec};
 
 /// Operation ids remembered per resource. A caller repeats a call within seconds, and each batch
@@ -147,6 +148,9 @@ pub struct InstanceRecord {
     pub history: VecDeque<HistoryEntry>,
     /// Accepted operations.
     pub operations: RecentOperations,
+    /// What its current machine's guest daemon was given, if the image has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guest: Option<GuestCredentials>,
 }
 
 /// The caller and time of a boot request.
@@ -183,9 +187,16 @@ impl InstanceRecord {
             replaced_count: 0,
             history: VecDeque::new(),
             operations: RecentOperations::default(),
+            guest: None,
         };
         record.next_boot(OperationKind::Create, caller);
         record
+    }
+
+    /// Names what the last create or reimage made. A restart keeps it.
+    #[must_use]
+    pub fn machine(&self) -> String {
+        format!("{}-{}", self.number, self.replaced_count)
     }
 
     /// Accepts a reimage.

@@ -4,6 +4,7 @@
 //! root mounted) while the old boot still serves. The downtime is then only stop + start. The real
 //! runtime is in `instance.rs`; tests use servers inside the test process.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use camino::Utf8PathBuf;
 use futures_util::future::BoxFuture;
 
 use super::backend::Dial;
+use super::guest::GuestCredentials;
 use super::spec::InstanceImage;
 
 /// How a boot runs the image's services.
@@ -35,6 +37,21 @@ pub struct BootSpec {
     pub boot: u64,
     /// The image to boot.
     pub image: InstanceImage,
+    /// What it gets besides its image.
+    pub options: BootOptions,
+}
+
+/// What a boot gets besides its image.
+#[derive(Clone, Debug, Default)]
+pub struct BootOptions {
+    /// Ports inside, and the permitted `HOST:PORT` to which each is forwarded.
+    pub connect: BTreeMap<u16, String>,
+    /// Its memory limit, in bytes.
+    pub memory: Option<u64>,
+    /// Its guest daemon's credentials, and the directory in which that keeps its state.
+    pub guest: Option<(GuestCredentials, Utf8PathBuf)>,
+    /// Directories to stack on the image's layers, the lowest first.
+    pub extra_layers: Vec<Utf8PathBuf>,
 }
 
 /// Why a boot could not be prepared or started.
@@ -85,7 +102,12 @@ pub trait InstanceRuntime: fmt::Debug + Send + Sync + 'static {
     /// Prepares a boot while the current one keeps running.
     fn prepare(&self, spec: BootSpec) -> BoxFuture<'_, Result<Box<dyn PreparedBoot>, BootError>>;
 
-    /// Unpacks an image's layers.
+    /// Why [`BootOptions::memory`] cannot be enforced here, if it cannot.
+    fn memory_problem(&self) -> Option<String> {
+        None
+    }
+
+    /// Unpacks an image's layers, and refuses an image whose guest daemon cannot run here.
     fn prefetch<'a>(&'a self, image: &'a InstanceImage) -> BoxFuture<'a, Result<(), BootError>>;
 
     /// Removes what boots of a deleted instance left on disk.

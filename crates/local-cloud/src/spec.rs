@@ -83,6 +83,9 @@ impl InstanceImage {
 pub struct LocalHealthCheck {
     /// Path of an HTTP GET; empty means that a TCP connection is enough.
     pub path: String,
+    /// The port to check, if it is not the one that is served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
     /// Expected status.
     pub status: u16,
     /// How the request is sent.
@@ -102,6 +105,7 @@ impl Default for LocalHealthCheck {
     fn default() -> LocalHealthCheck {
         LocalHealthCheck {
             path: "/".to_owned(),
+            port: None,
             status: 200,
             options: ProbeOptions::default(),
             interval: CHECK_INTERVAL,
@@ -149,8 +153,8 @@ pub struct LocalSetSpec {
     pub name: String,
     /// The fleet it belongs to; never interpreted here.
     pub fleet: String,
-    /// Where the balancer listens; port 0 picks one and keeps it.
-    pub listen: SocketAddr,
+    /// Where the balancer listens; port 0 picks one and keeps it. `None` for no balancer.
+    pub listen: Option<SocketAddr>,
     /// TCP port on which an instance serves.
     pub service_port: u16,
     /// The health check.
@@ -161,12 +165,23 @@ pub struct LocalSetSpec {
     pub model: Option<InstanceImage>,
     /// Owner tags; never interpreted here.
     pub tags: BTreeMap<String, String>,
+    /// Ports inside each instance, and the `HOST:PORT` to which each is forwarded.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub connect: BTreeMap<u16, String>,
+    /// The memory limit of each instance, in bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
 }
 
 impl LocalSetSpec {
     /// A set with default health check and drain time-out.
     #[must_use]
-    pub fn new(name: &str, fleet: &str, listen: SocketAddr, service_port: u16) -> LocalSetSpec {
+    pub fn new(
+        name: &str,
+        fleet: &str,
+        listen: Option<SocketAddr>,
+        service_port: u16,
+    ) -> LocalSetSpec {
         LocalSetSpec {
             name: name.to_owned(),
             fleet: fleet.to_owned(),
@@ -176,6 +191,8 @@ impl LocalSetSpec {
             drain_timeout: DRAIN_TIMEOUT,
             model: None,
             tags: BTreeMap::new(),
+            connect: BTreeMap::new(),
+            memory: None,
         }
     }
 
@@ -185,16 +202,7 @@ impl LocalSetSpec {
     /// [`InvalidSpec`] names the field.
     pub fn validate(&self) -> Result<(), InvalidSpec> {
         validate_name("set", &self.name, SET_NAME_MAX)?;
-        if !self.listen.ip().is_loopback() {
-            return Err(InvalidSpec::new(
-                "listen",
-                format!(
-                    "{} is not a loopback address; the local cloud serves this machine only",
-                    self.listen
-                ),
-            ));
-        }
-        if self.service_port == 0 {
+        if self.service_port == 0 && self.listen.is_some() {
             return Err(InvalidSpec::new("service_port", "must be 1 to 65535"));
         }
         if self.drain_timeout > DRAIN_TIMEOUT_MAX {
@@ -274,14 +282,6 @@ mod tests {
         for good in ["web", "web-prod-1", "0"] {
             assert!(validate_name("set", good, SET_NAME_MAX).is_ok(), "{good:?}");
         }
-    }
-
-    #[test]
-    fn a_set_listens_on_loopback_only() {
-        let mut spec = LocalSetSpec::new("web", "web", "127.0.0.1:0".parse().unwrap(), 80);
-        assert_eq!(spec.validate(), Ok(()));
-        spec.listen = "0.0.0.0:80".parse().unwrap();
-        assert_eq!(spec.validate().unwrap_err().field, "listen");
     }
 
     #[test]

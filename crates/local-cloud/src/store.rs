@@ -3,6 +3,7 @@
 //! ```text
 //! sets/<set>/set.json                 SetRecord
 //! sets/<set>/instances/<id>.json      InstanceRecord
+//! sets/<set>/state/<id>/<machine>/    what an instance's guest daemon keeps across boots
 //! spent.json                          operation ids of deleted resources, next instance number
 //! ```
 //!
@@ -14,6 +15,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::staging::StagedPath;
@@ -111,7 +113,11 @@ impl CloudStore {
         let store = CloudStore {
             root: root.to_owned(),
         };
-        make_folder(&store.sets())?;
+        let sets = store.sets();
+        make_folder(&sets)?;
+        // Records hold the keys with which instances prove who they are.
+        let private = fs::Permissions::from_mode(0o700);
+        fs::set_permissions(&sets, private).map_err(io_at("restrict access to", &sets))?;
         Ok(store)
     }
 
@@ -168,11 +174,29 @@ impl CloudStore {
         replace(&self.spent(), spent)
     }
 
-    /// Removes an instance's record.
+    /// The directory in which the guest daemon of an instance's current machine keeps its state.
+    #[must_use]
+    pub fn guest_state(&self, record: &InstanceRecord) -> Utf8PathBuf {
+        self.states(&record.set, &record.id).join(record.machine())
+    }
+
+    /// Removes the state of an instance's earlier machines. They must have stopped.
+    ///
+    /// # Errors
+    /// A directory cannot be removed.
+    pub fn prune_guest_state(&self, record: &InstanceRecord) -> Result<(), CloudStoreError> {
+        let current = self.guest_state(record);
+        let all = list(&self.states(&record.set, &record.id))?;
+        let mut earlier = all.iter().filter(|folder| **folder != current);
+        earlier.try_for_each(|folder| remove_tree(folder))
+    }
+
+    /// Removes an instance's record and state.
     ///
     /// # Errors
     /// The file exists and cannot be removed.
     pub fn remove_instance(&self, set: &str, id: &str) -> Result<(), CloudStoreError> {
+        remove_tree(&self.states(set, id))?;
         let path = self.instance(set, id);
         remove(&path)?;
         sync_parent(&path)
@@ -193,6 +217,10 @@ impl CloudStore {
 
     fn sets(&self) -> Utf8PathBuf {
         self.root.join("sets")
+    }
+
+    fn states(&self, set: &str, id: &str) -> Utf8PathBuf {
+        self.sets().join(set).join("state").join(id)
     }
 
     fn spent(&self) -> Utf8PathBuf {
@@ -289,7 +317,7 @@ mod tests {
 
     fn set(name: &str) -> SetRecord {
         SetRecord {
-            spec: LocalSetSpec::new(name, "fleet", "127.0.0.1:0".parse().unwrap(), 80),
+            spec: LocalSetSpec::new(name, "fleet", "127.0.0.1:0".parse().ok(), 80),
             etag: Etag(1),
             address: None,
             operations: RecentOperations::default(),

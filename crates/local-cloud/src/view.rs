@@ -46,6 +46,8 @@ pub struct LocalInstanceView {
     pub connections: u32,
     /// An address that reaches the instance without the balancer.
     pub direct: Option<SocketAddr>,
+    /// An address that reaches its guest daemon, while it runs and has one.
+    pub daemon: Option<SocketAddr>,
     /// How its services run.
     pub mode: Option<BootMode>,
     /// Boots started since this process came up.

@@ -107,6 +107,7 @@ async fn replace(stage: &Stage, one: &Instance, round: usize) -> Result<()> {
         id: id.clone(),
         image: one.image.clone(),
         if_match: String::new(),
+        identity: String::new(),
     };
     let begun = cloud.reimage(call(reimage)).await?.into_inner();
     seen(stage, one, |now| {

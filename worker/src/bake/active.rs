@@ -14,6 +14,7 @@ use oast_model::names::{ChannelName, ImageName, SecretName, WorkerName};
 use oast_model::pipeline::{BakeEngine, BakeSpec, CopyFiles, CopySource, StepAction};
 use oast_model::task::NamedImage;
 
+use super::app::GuestDaemon;
 use super::key::{KeyInputs, KeyScope};
 use super::lookup::LayerLookup;
 use super::reuse::InFlightLayers;
@@ -37,6 +38,8 @@ pub struct BakeContext {
     pub tasks: TaskRegistry,
     /// Counts steps and their durations.
     pub metrics: MetricsRegistry,
+    /// The daemon for images with `app`.
+    pub guest_daemon: Option<GuestDaemon>,
 }
 
 /// A request to bake an image.

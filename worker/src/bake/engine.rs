@@ -48,7 +48,10 @@ mod make;
 mod origin;
 mod packages;
 mod progress;
+mod scratch;
 mod unsolved;
+
+pub use scratch::ScratchSteps;
 
 /// Package indices newer than this are not refreshed.
 const INDEX_MAX_AGE: Duration = Duration::from_secs(3600);
@@ -58,7 +61,7 @@ const CLAIM_PAUSE: Duration = Duration::from_millis(200);
 const KEYRING_MAX: u64 = 16 << 20;
 
 /// The disk engine and its dependencies.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DiskEngine {
     /// The worker's bake config.
     pub config: BakeConfig,
@@ -153,20 +156,7 @@ impl DiskEngine {
             .and_then(|()| allow_traversal(folder.as_std_path()))
             .map_err(|err| AttemptError::errored(format!("open up {}: {err}", self.work_folder)))?;
         let cancel = CancellationToken::new();
-        let mut backend = SandboxBackend {
-            engine: self,
-            bake: &bake,
-            attempt,
-            request: &request,
-            base_context: self.base_context(attempt, cancel.clone()),
-            keyring,
-            indices: None,
-            folder,
-            finished: Vec::new(),
-            parents: Vec::new(),
-            common: None,
-            shared_disk: None,
-        };
+        let mut backend = SandboxBackend::new(self, &bake, keyring, folder, cancel.clone());
         holding(workspace, async move {
             // Blocking work notices when this future is dropped.
             let _guard = cancel.drop_guard();
@@ -325,7 +315,30 @@ impl BakeBackend for SandboxBackend<'_> {
     }
 }
 
-impl SandboxBackend<'_> {
+impl<'a> SandboxBackend<'a> {
+    fn new(
+        engine: &'a DiskEngine,
+        bake: &'a ActiveBake<'a>,
+        keyring: Option<Digest>,
+        folder: Utf8PathBuf,
+        cancel: CancellationToken,
+    ) -> SandboxBackend<'a> {
+        SandboxBackend {
+            engine,
+            bake,
+            attempt: bake.attempt,
+            request: bake.request,
+            base_context: engine.base_context(bake.attempt, cancel),
+            keyring,
+            indices: None,
+            folder,
+            finished: Vec::new(),
+            parents: Vec::new(),
+            common: None,
+            shared_disk: None,
+        }
+    }
+
     fn base_request(&self) -> Result<BaseRequest, AttemptError> {
         let from = &self.request.bake.from;
         let BaseImage::Distribution { .. } = from else {

@@ -215,6 +215,20 @@ pub fn systemd(
     )
 }
 
+/// The key of the step of `app`, with the digests of what it installs.
+pub fn app(scope: KeyScope<'_>, parent: Digest, files: &[(String, Digest)]) -> Digest {
+    let (step, trust) = (json!({ "app": true }), scope.trust.to_string());
+    digest(
+        scope,
+        Some(parent),
+        &step,
+        &BTreeMap::new(),
+        files,
+        "",
+        &trust,
+    )
+}
+
 /// The key of a `packages` step. `index` is the digest of the indices that it installs from, or the
 /// day on which the cached layer is valid, so an archive update changes the key.
 pub fn packages(

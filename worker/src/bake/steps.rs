@@ -3,6 +3,7 @@
 
 pub mod account;
 pub mod ansible;
+pub mod app;
 pub mod cache;
 pub mod copy;
 pub mod download;

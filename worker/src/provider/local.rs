@@ -11,7 +11,9 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::secret::Secret;
+use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_local_cloud::api::ETAG_TRAILER;
+use oast_model::resource::FleetSpec;
 use oast_proto::localcloud::v1 as wire;
 use oast_proto::localcloud::v1::local_cloud_client::LocalCloudClient;
 use tonic::service::Interceptor;
@@ -20,11 +22,12 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use super::{
-    ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceObservation, OperationTarget,
-    ProviderError, SetObservation, SetSpec,
+    ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceObservation,
+    OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 mod convert;
+mod examine;
 mod watch;
 
 use convert::{instance, observation, set_observation, wire_image, wire_spec};
@@ -173,6 +176,41 @@ impl FleetProvider for LocalProvider {
         watch::fleet(self.clone(), fleet.to_owned()).boxed()
     }
 
+    async fn examine(&self, fleet: &FleetSpec) -> Option<FleetExamination> {
+        examine::fleet(self, fleet).await
+    }
+
+    async fn check_proof(
+        &self,
+        instance: &InstanceObservation,
+        binding: &SessionBinding,
+        proof: &InstanceProof,
+    ) -> Result<(), ProviderError> {
+        let (set, id) = (instance.set.clone(), instance.id.clone());
+        let doing = format!("check the proof of instance {id} of set {set}");
+        if let InstanceProof::Local { tag } = proof {
+            let call = wire::CheckProofRequest {
+                set,
+                id,
+                binding: binding.0.to_vec().into(),
+                proof: tag.0.clone().into(),
+            };
+            let answer = self.client.clone().check_proof(timed(call, CALL)).await;
+            if answer
+                .map_err(|s| error(doing.clone(), &s))?
+                .get_ref()
+                .valid
+            {
+                return Ok(());
+            }
+        }
+        Err(ProviderError {
+            kind: ErrorKind::Denied,
+            doing,
+            reason: "it was not made by this instance for this connection".to_owned(),
+        })
+    }
+
     async fn ensure_set(
         &self,
         operation_id: &str,
@@ -229,6 +267,7 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             image: Some(wire_image(image)),
             held: target.held,
+            identity: target.identity.clone().unwrap_or_default(),
         };
         let answer = self.client.clone().put_instance(timed(call, CALL)).await;
         instance_response(answer, || target.doing("create"))
@@ -246,6 +285,7 @@ impl FleetProvider for LocalProvider {
             id: target.id.clone(),
             image: Some(wire_image(image)),
             if_match: target.etag(),
+            identity: target.identity.clone().unwrap_or_default(),
         };
         let answer = self.client.clone().reimage(timed(call, CALL)).await;
         instance_response(answer, || target.doing("reimage"))

@@ -6,15 +6,20 @@
 
 use std::time::Duration;
 
+use camino::Utf8PathBuf;
 use futures_util::future::BoxFuture;
 use oast_artifacts::Digest;
 use oast_disk::layer::UnpackedLayer;
-use oast_local_cloud::runtime::{BootError, BootMode, BootSpec, InstanceRuntime, RunningBoot};
+use oast_local_cloud::runtime::{
+    BootError, BootMode, BootOptions, BootSpec, InstanceRuntime, RunningBoot,
+};
 use oast_local_cloud::spec::InstanceImage;
 use oast_model::bake::BakedImage;
+use oast_model::pipeline::BootTest;
 use oast_sandbox::SandboxLauncher;
 
 use super::ImageTester;
+use crate::bake::engine::ScratchSteps;
 use crate::check::{CheckTarget, GuestOutput, GuestShell};
 use crate::runner::{AttemptError, TaskAttempt};
 
@@ -35,17 +40,49 @@ pub(super) struct NamespaceGuest {
     _layers: Vec<UnpackedLayer>,
 }
 
-/// Starts an image.
+async fn unpack(
+    tester: &ImageTester,
+    image: &BakedImage,
+) -> Result<Vec<UnpackedLayer>, AttemptError> {
+    let mut layers = Vec::new();
+    for manifest in &image.layers {
+        layers.push(tester.layers.get(*manifest).await?);
+    }
+    Ok(layers)
+}
+
+/// Runs a test's own steps over the image, and returns the directories with their changes.
+pub(super) async fn run_steps(
+    tester: &ImageTester,
+    attempt: &TaskAttempt,
+    number: u16,
+    test: &BootTest,
+    image: &BakedImage,
+) -> Result<Vec<Utf8PathBuf>, AttemptError> {
+    if test.setup.steps.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (layers, folder) = (unpack(tester, image).await?, tester.folder()?);
+    let order = ScratchSteps {
+        steps: &test.setup.steps,
+        image: &layers,
+        arch: image.arch,
+        number,
+        folder: &folder,
+    };
+    let (engine, context) = (&tester.engine, &tester.bake_context);
+    engine.run_scratch_steps(attempt, context, order).await
+}
+
+/// Starts an image, with the changes of a test's steps on top.
 pub(super) async fn start(
     tester: &ImageTester,
     attempt: &TaskAttempt,
     id: String,
     image: &BakedImage,
+    extra_layers: Vec<Utf8PathBuf>,
 ) -> Result<NamespaceGuest, AttemptError> {
-    let mut layers = Vec::new();
-    for manifest in &image.layers {
-        layers.push(tester.layers.get(*manifest).await?);
-    }
+    let layers = unpack(tester, image).await?;
     let spec = BootSpec {
         set: SET.to_owned(),
         id,
@@ -56,6 +93,10 @@ pub(super) async fn start(
             version: image.disk.short().to_string(),
             layers: image.layers.iter().map(Digest::to_string).collect(),
             base_layers: 1,
+        },
+        options: BootOptions {
+            extra_layers,
+            ..BootOptions::default()
         },
     };
     let prepared = tester
@@ -99,7 +140,7 @@ async fn wait_for_systemd(tester: &ImageTester, machine: &CheckTarget) {
 
 fn attempt_error(err: BootError) -> AttemptError {
     match err {
-        // This occurs only if the image's units are run instead of its init.
+        // This occurs only if the image's init cannot run.
         BootError::Refused(why) => AttemptError::failed(format!(
             "this worker cannot give the image's init a control group, and its units cannot be run without it: {why}; use `in: vm`"
         )),

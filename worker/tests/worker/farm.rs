@@ -48,7 +48,7 @@ pub fn worker(config: &Path) -> Result<()> {
             metrics: MetricsRegistry::new(),
             health: HealthRegistry::default(),
         };
-        Ok(oast_worker::run(config, BuildInfo::default(), None, &process).await?)
+        Ok(oast_worker::run(config, BuildInfo::default(), None, None, &process).await?)
     })
 }
 

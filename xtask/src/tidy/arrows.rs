@@ -55,6 +55,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-local-cloud",
         &[
+            "oast-guest-protocol",
             "oast-http",
             "oast-server",
             "oast-artifacts",

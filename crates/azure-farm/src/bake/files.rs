@@ -7,11 +7,13 @@ use oast_azure::ArmName;
 use oast_azure::blob::{SasUrl, UploadOptions, upload};
 use oast_azure::compute::{disks, options, read};
 use oast_daemon::telemetry::chain;
+use oast_model::pipeline::StepAction;
 use oast_worker::runner::AttemptError;
 use oast_worker::tree_path::normal_path;
 use serde_json::{Value, json};
 
 use super::backend::VmBackend;
+use super::script::APP_FILES;
 use super::{AzureBaker, SHORT};
 use crate::refusal::attempt_error;
 use crate::source::StoredDisk;
@@ -73,14 +75,18 @@ impl AzureBaker {
 }
 
 impl VmBackend<'_> {
-    /// The files of the commit that this step and the later ones need, as an archive.
+    /// The files that this step and the later ones need, as an archive.
     pub(super) fn archive(&self, index: usize) -> Result<Option<Vec<u8>>, AttemptError> {
         let wanted: BTreeSet<&str> = self.bake.request.bake.steps[index..]
             .iter()
             .flat_map(|step| step.action.sources())
             .map(normal_path)
             .collect();
-        if wanted.is_empty() {
+        let app_files = match self.bake.request.bake.steps.last().map(|step| &step.action) {
+            Some(StepAction::App(app)) => self.bake.app_layer(app)?.files,
+            _ => Vec::new(),
+        };
+        if wanted.is_empty() && app_files.is_empty() {
             return Ok(None);
         }
         let mut archive = tar::Builder::new(Vec::new());
@@ -125,6 +131,15 @@ impl VmBackend<'_> {
                 }
             };
             added.map_err(|err| AttemptError::errored(format!("pack {}: {err}", entry.path)))?;
+        }
+        for file in app_files {
+            let mut header = tar::Header::new_gnu();
+            header.set_mtime(0);
+            header.set_mode(0o644);
+            header.set_size(file.content.len() as u64);
+            let path = format!("{APP_FILES}/{}", file.name);
+            let added = archive.append_data(&mut header, path, &file.content[..]);
+            added.map_err(|err| AttemptError::errored(format!("pack {}: {err}", file.path)))?;
         }
         let archive = archive.into_inner();
         archive

@@ -18,6 +18,8 @@ use oast_worker::bake::key::{StepEnvironment, last_segment};
 const FILES: &str = "/run/oast/files";
 /// Files of the commit, on Windows.
 const FILES_WINDOWS: &str = r"C:\oast-files";
+/// The directory in the archive with the files of the step of `app`.
+pub(super) const APP_FILES: &str = ".oast-app";
 /// The directory for secrets that are delivered as files, as in the `disk` engine.
 const SECRETS: &str = "/run/secrets";
 
@@ -104,7 +106,7 @@ fi
 fn linux(action: &StepAction, state: &StepEnvironment) -> String {
     let mut script =
         format!("set -e\nexport DEBIAN_FRONTEND=noninteractive HOME=/root\n{KEEP_TMP}");
-    if !action.sources().is_empty() {
+    if !action.sources().is_empty() || matches!(action, StepAction::App(_)) {
         let _ = write!(
             script,
             "{FIND_DISK}mkdir -p {FILES}\ntar --no-same-owner -xf \"$disk\" -C {FILES}\n"
@@ -115,12 +117,15 @@ fn linux(action: &StepAction, state: &StepEnvironment) -> String {
         StepAction::Copy(copy) => copy_linux(&mut script, copy),
         StepAction::Packages(packages) => install(&mut script, packages),
         StepAction::Systemd(units) => systemd(&mut script, units),
+        // The caller appends the layer's own script.
+        StepAction::App(_) => {
+            let _ = writeln!(script, "from={FILES}/{APP_FILES}");
+        }
         // Settings have no script, and playbooks are rejected when the pipeline is checked.
         StepAction::Env(_)
         | StepAction::Workdir(_)
         | StepAction::User(_)
-        | StepAction::Ansible(_)
-        | StepAction::App(_) => {}
+        | StepAction::Ansible(_) => {}
     }
     script
 }

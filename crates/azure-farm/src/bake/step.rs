@@ -17,7 +17,10 @@ impl VmBackend<'_> {
         let (label, below) = (self.bake.label(index), self.boot_source()?);
         let bake = &self.bake.request.bake;
         let action = &bake.steps[index].action;
-        let text = script::render_step(action, &StepEnvironment::at(bake, index), self.base.os);
+        let mut text = script::render_step(action, &StepEnvironment::at(bake, index), self.base.os);
+        if let StepAction::App(app) = action {
+            text.push_str(&self.bake.app_layer(app)?.script);
+        }
         let (limit, retries, good) = match action {
             StepAction::Run(run) => (run.timeout, run.retries, run.exit_codes.clone()),
             _ => (RUN_TIMEOUT, 0, Vec::new()),

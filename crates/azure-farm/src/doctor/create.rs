@@ -578,6 +578,7 @@ impl CheckRun<'_> {
             store: self.store.clone(),
             finder: Arc::new(NoLayers),
             in_flight: Arc::default(),
+            guest_daemon: None,
             clock: self.process.clock.clone(),
             tasks: self.process.tasks.clone(),
             metrics: self.process.metrics.clone(),
@@ -650,6 +651,7 @@ impl CheckRun<'_> {
             tags: BTreeMap::new(),
             region: Some(settings.region.clone()),
             azure: Some(instances.clone()),
+            local: None,
         };
         let clock = &self.process.clock;
         let deadline = clock.monotonic() + START_TIMEOUT;

@@ -211,6 +211,7 @@ fn spec(fleet: &str, subnet: &str, orchestration: OrchestrationMode) -> SetSpec 
         first: Some(version(1)),
         tags: Default::default(),
         region: Some(REGION.to_owned()),
+        local: None,
         azure: Some(AzureInstances {
             adopt: false,
             options: Default::default(),

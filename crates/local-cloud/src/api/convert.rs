@@ -32,14 +32,14 @@ fn wire_image(image: &InstanceImage) -> wire::Image {
 
 pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec, InvalidSpec> {
     let spec = spec.ok_or_else(|| InvalidSpec::new("spec", "is needed"))?;
-    let listen = spec.listen.parse().map_err(|_| {
+    let listen = (!spec.listen.is_empty()).then(|| spec.listen.parse());
+    let listen = listen.transpose().map_err(|_| {
         InvalidSpec::new(
             "listen",
             format!("{:?} is not an address like 127.0.0.1:8080", spec.listen),
         )
     })?;
-    let service_port = u16::try_from(spec.service_port)
-        .map_err(|_| InvalidSpec::new("service_port", "must be 1 to 65535"))?;
+    let service_port = port("service_port", spec.service_port)?;
     let mut set = LocalSetSpec::new(&spec.name, &spec.fleet, listen, service_port);
     if let Some(check) = spec.health {
         set.health = health_check(check)?;
@@ -47,7 +47,19 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
     set.drain_timeout = duration(spec.drain_timeout_ms, set.drain_timeout);
     set.model = spec.model.map(image);
     set.tags = spec.tags.into_iter().collect();
+    for (inside, target) in spec.connect {
+        set.connect.insert(port("connect", inside)?, target);
+    }
+    set.memory = Some(spec.memory_bytes).filter(|bytes| *bytes != 0);
     Ok(set)
+}
+
+fn port(field: &'static str, number: u32) -> Result<u16, InvalidSpec> {
+    u16::try_from(number).map_err(|_| InvalidSpec::new(field, "must be 1 to 65535"))
+}
+
+pub(super) fn identity(document: String) -> Option<String> {
+    Some(document).filter(|document| !document.is_empty())
 }
 
 fn health_check(check: wire::HealthCheck) -> Result<LocalHealthCheck, InvalidSpec> {
@@ -60,6 +72,7 @@ fn health_check(check: wire::HealthCheck) -> Result<LocalHealthCheck, InvalidSpe
     let or = |n: u32, default: u32| if n == 0 { default } else { n };
     Ok(LocalHealthCheck {
         path: check.path,
+        port: Some(port("health.port", check.port)?).filter(|port| *port != 0),
         status,
         options: ProbeOptions {
             host: Some(check.host).filter(|host| !host.is_empty()),
@@ -88,14 +101,16 @@ fn millis(duration: Duration) -> u32 {
 
 pub(super) fn set(view: &SetView) -> wire::ScaleSet {
     let spec = &view.spec;
+    let connect = spec.connect.clone().into_iter();
     wire::ScaleSet {
         spec: Some(wire::ScaleSetSpec {
             name: spec.name.clone(),
             fleet: spec.fleet.clone(),
-            listen: spec.listen.to_string(),
+            listen: spec.listen.map(|a| a.to_string()).unwrap_or_default(),
             service_port: u32::from(spec.service_port),
             health: Some(wire::HealthCheck {
                 path: spec.health.path.clone(),
+                port: spec.health.port.map_or(0, u32::from),
                 status: u32::from(spec.health.status),
                 host: spec.health.options.host.clone().unwrap_or_default(),
                 headers: spec.health.options.headers.clone().into_iter().collect(),
@@ -109,6 +124,10 @@ pub(super) fn set(view: &SetView) -> wire::ScaleSet {
             drain_timeout_ms: millis(spec.drain_timeout),
             model: spec.model.as_ref().map(wire_image),
             tags: spec.tags.clone().into_iter().collect(),
+            connect: connect
+                .map(|(port, target)| (u32::from(port), target))
+                .collect(),
+            memory_bytes: spec.memory.unwrap_or(0),
         }),
         etag: view.etag.to_string(),
         address: view.address.map(|a| a.to_string()).unwrap_or_default(),
@@ -149,6 +168,8 @@ pub(super) fn instance(view: &LocalInstanceView) -> wire::Instance {
         replaced_count: record.replaced_count,
         history: record.history.iter().map(history).collect(),
         starts: view.starts,
+        daemon_address: view.daemon.map(|a| a.to_string()).unwrap_or_default(),
+        machine: record.machine(),
     }
 }
 

@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::CloudError;
 use crate::balancer::{self, BackendPool};
-use crate::spec::LocalSetSpec;
+use crate::examine;
+use crate::permit::AddressPermits;
+use crate::spec::{InvalidSpec, LocalSetSpec};
 
 /// The interval between attempts to bind an address that was in use when the cloud started.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
@@ -38,6 +40,7 @@ pub(super) struct LoadBalancers {
     clock: SharedClock,
     tasks: TaskRegistry,
     stop: CancellationToken,
+    permits: Arc<AddressPermits>,
     by_address: BTreeMap<SocketAddr, LoadBalancer>,
 }
 
@@ -46,21 +49,27 @@ impl LoadBalancers {
         clock: SharedClock,
         tasks: TaskRegistry,
         stop: CancellationToken,
+        permits: Arc<AddressPermits>,
     ) -> LoadBalancers {
         LoadBalancers {
             clock,
             tasks,
             stop,
+            permits,
             by_address: BTreeMap::new(),
         }
     }
 
-    /// Joins the balancer on the set's address or starts one there.
+    /// Joins the balancer on the set's address or starts one there. `None` if the set has no
+    /// address.
     pub(super) async fn acquire(
         &mut self,
         spec: &LocalSetSpec,
-    ) -> Result<BalancerSlot, CloudError> {
-        self.acquire_at(spec, spec.listen).await
+    ) -> Result<Option<BalancerSlot>, CloudError> {
+        match spec.listen {
+            Some(address) => self.acquire_at(spec, address).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     /// Joins or starts the balancer at an address that was picked for the set earlier.
@@ -69,6 +78,10 @@ impl LoadBalancers {
         spec: &LocalSetSpec,
         address: SocketAddr,
     ) -> Result<BalancerSlot, CloudError> {
+        if let Some(obstacle) = examine::of_listener(&self.permits, address) {
+            let why = format!("{}; {}", obstacle.problem, obstacle.fix);
+            return Err(InvalidSpec::new("listen", why).into());
+        }
         if let Some(balancer) = self.by_address.get_mut(&address) {
             if balancer.fleet != spec.fleet {
                 return Err(CloudError::Conflict(format!(

@@ -15,9 +15,11 @@ use super::{CloudContext, CloudError, DrainResult};
 use crate::backend::{BackendHealth, PoolBackend};
 use crate::balancer;
 use crate::driver::{DriverReport, InstanceDriver, InstanceGoal, InstanceIdentity};
+use crate::examine;
+use crate::guest::DAEMON_PORT;
 use crate::health::{self, HealthVerdict};
 use crate::record::{InstanceRecord, OperationKind};
-use crate::runtime::BootMode;
+use crate::runtime::{BootMode, BootOptions};
 use crate::spec::LocalSetSpec;
 use crate::view::{LocalInstanceView, LocalPhase};
 
@@ -29,8 +31,8 @@ pub(super) struct CloudInstance {
     pub(super) record: InstanceRecord,
     pub(super) backend: Arc<PoolBackend>,
     goals: watch::Sender<InstanceGoal>,
-    service_port: u16,
     direct: Option<SocketAddr>,
+    daemon: Option<SocketAddr>,
     phase: LocalPhase,
     reason: String,
     unhealthy: String,
@@ -59,7 +61,7 @@ impl CloudInstance {
             .map(|a| a.port());
         let saved = record.clone();
         shared.save(move |s| s.save_instance(&saved)).await?;
-        Ok(CloudInstance::launch(shared, set, record, direct))
+        Ok(CloudInstance::launch(shared, set, record, direct).await)
     }
 
     /// Starts an instance from its durable record.
@@ -74,10 +76,10 @@ impl CloudInstance {
             .and_then(|d| d.local_addr().ok())
             .map(|a| a.port());
         record.deleting |= set.record.deleting;
-        CloudInstance::launch(shared, set, record, direct)
+        CloudInstance::launch(shared, set, record, direct).await
     }
 
-    fn launch(
+    async fn launch(
         shared: &CloudContext,
         set: &CloudSet,
         record: InstanceRecord,
@@ -88,8 +90,7 @@ impl CloudInstance {
         if let Ok(slot) = &set.slot {
             slot.pool.add(Arc::clone(&backend));
         }
-        let service_port = set.record.spec.service_port;
-        let goals = watch::Sender::new(goal(&record, service_port));
+        let goals = watch::Sender::new(goal(shared, &record, &set.record.spec));
         let identity = InstanceIdentity {
             set: record.set.clone(),
             id: record.id.clone(),
@@ -110,10 +111,13 @@ impl CloudInstance {
             .tasks
             .spawn("instance", TaskPolicy::REQUEST, driver.run());
         spawn_check(shared, &record.set, &backend, set, &stop);
-        let direct_address = direct.and_then(|listener| {
+        let daemon = bind_direct(None).await;
+        let expose = |listener: Option<TcpListener>, port: Option<u16>| {
+            let listener = listener?;
             let address = listener.local_addr().ok();
             let serve = balancer::run_direct(
                 listener,
+                port,
                 Arc::clone(&backend),
                 shared.clock.clone(),
                 shared.tasks.clone(),
@@ -123,7 +127,8 @@ impl CloudInstance {
                 .tasks
                 .spawn("direct address", TaskPolicy::BACKGROUND, serve);
             address
-        });
+        };
+        let (direct, daemon) = (expose(direct, None), expose(daemon, Some(DAEMON_PORT)));
         let mut instance = CloudInstance {
             phase: if record.deleting {
                 LocalPhase::Deleting
@@ -133,8 +138,8 @@ impl CloudInstance {
             record,
             backend,
             goals,
-            service_port,
-            direct: direct_address,
+            direct,
+            daemon,
             reason: String::new(),
             unhealthy: String::new(),
             mode: None,
@@ -158,7 +163,6 @@ impl CloudInstance {
         record: InstanceRecord,
         set: &LocalSetSpec,
     ) {
-        self.service_port = set.service_port;
         let was = std::mem::replace(&mut self.record, record);
         self.revision += 1;
         if self.record.deleting {
@@ -180,8 +184,7 @@ impl CloudInstance {
                 Some(OperationKind::Create) | None => LocalPhase::Creating,
             };
             self.reason.clear();
-            self.goals
-                .send_replace(goal(&self.record, self.service_port));
+            self.goals.send_replace(goal(shared, &self.record, set));
         }
     }
 
@@ -191,8 +194,7 @@ impl CloudInstance {
         self.revision += 1;
         self.phase = LocalPhase::Deleting;
         self.backend.set_draining(true);
-        self.goals
-            .send_replace(goal(&self.record, self.service_port));
+        self.goals.send_modify(|goal| goal.deleting = true);
     }
 
     /// Stops the instance's helper tasks once its driver has removed everything.
@@ -295,6 +297,7 @@ impl CloudInstance {
             (true, BackendHealth::Unhealthy) => self.unhealthy.clone(),
             (true, _) => String::new(),
         };
+        let has_daemon = self.phase == LocalPhase::Running && self.record.guest.is_some();
         LocalInstanceView {
             record: self.record.clone(),
             revision: self.revision,
@@ -304,17 +307,34 @@ impl CloudInstance {
             drained: self.drained,
             connections: self.backend.active(),
             direct: self.direct,
+            daemon: self.daemon.filter(|_| has_daemon),
             mode: self.mode,
             starts: self.starts,
         }
     }
 }
 
-fn goal(record: &InstanceRecord, service_port: u16) -> InstanceGoal {
+fn goal(shared: &CloudContext, record: &InstanceRecord, set: &LocalSetSpec) -> InstanceGoal {
+    // A forbidden target stays closed instead of failing the boot, so that repairs keep working.
+    let mut connect = set.connect.clone();
+    connect.retain(|port, target| {
+        let obstacle = examine::of_connection(&shared.permits, set, *port, target);
+        if let Some(obstacle) = &obstacle {
+            tracing::warn!(set = %set.name, problem = %obstacle.problem, fix = %obstacle.fix, "A port of `local.connect` stays closed.");
+        }
+        obstacle.is_none()
+    });
+    let guest = record.guest.clone();
     InstanceGoal {
         boot: record.boot,
         image: record.image.clone(),
-        service_port,
+        options: BootOptions {
+            connect,
+            memory: set.memory,
+            guest: guest.map(|guest| (guest, shared.store.guest_state(record))),
+            extra_layers: Vec::new(),
+        },
+        service_port: set.service_port,
         deleting: record.deleting,
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct CloudSet {
     pub(super) record: SetRecord,
     pub(super) instances: BTreeMap<String, CloudInstance>,
     pub(super) checks: watch::Sender<LocalHealthCheck>,
-    /// The balancer, or why there is none.
+    /// The balancer, or why there is none. The reason is empty if the set needs none.
     pub(super) slot: Result<BalancerSlot, String>,
     views: watch::Sender<Arc<SetView>>,
 }
@@ -69,13 +69,11 @@ impl CloudSet {
 
     /// Whether the new settings need another address.
     pub(super) fn must_move(&self, spec: &LocalSetSpec) -> bool {
-        let picked = spec.listen.port() == 0
-            && self
-                .record
-                .address
-                .is_some_and(|a| a.ip() == spec.listen.ip());
-        !(picked || self.record.address == Some(spec.listen))
-            || spec.fleet != self.record.spec.fleet
+        let is_kept = match (self.record.address, spec.listen) {
+            (Some(bound), Some(wanted)) if wanted.port() == 0 => bound.ip() == wanted.ip(),
+            (bound, wanted) => bound == wanted,
+        };
+        !is_kept || spec.fleet != self.record.spec.fleet
     }
 
     /// Adopts a changed record and, if given, a new balancer share.
@@ -91,6 +89,8 @@ impl CloudSet {
             }
             self.leave(balancers);
             self.slot = Ok(slot);
+        } else if record.spec.listen.is_none() {
+            self.leave(balancers);
         }
         self.checks.send_if_modified(|check| {
             let changed = *check != record.spec.health;
@@ -157,7 +157,9 @@ impl CloudSet {
 }
 
 async fn listen(record: &SetRecord, balancers: &mut LoadBalancers) -> Result<BalancerSlot, String> {
-    let address = record.address.unwrap_or(record.spec.listen);
+    let Some(address) = record.address.or(record.spec.listen) else {
+        return Err(String::new());
+    };
     balancers.acquire_at(&record.spec, address).await.map_err(|err| {
         tracing::warn!(set = %record.spec.name, %address, %err, "Scale set cannot listen; will try again.");
         err.to_string()

@@ -169,6 +169,10 @@ impl Ledger {
             let checks = "the command, unit and file checks of `boot: {in: azure}`";
             needs.vm_agent.push(checks.to_owned());
         }
+        if tests.iter().any(|test| test.setup.app.is_some()) {
+            let start = "starting the services of `app` in `boot: {in: azure}`";
+            needs.vm_agent.push(start.to_owned());
+        }
         for rollout in &pipeline.rollout {
             if let Some(fleet) = self.fleets.get(&rollout.fleet)
                 && fleet.spec.team == pipeline.team

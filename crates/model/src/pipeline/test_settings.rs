@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::app::is_setting_name;
-use super::{AppSpec, BakeStep, BootIn, BootTest, StepAction, TestSpec, rules};
+use super::{AppSpec, BakeStep, BootIn, BootTest, ImageCheck, StepAction, TestSpec, rules};
 use crate::document::{YamlKey, YamlValue, suggest};
 use crate::format::*;
 
@@ -131,9 +131,16 @@ pub(super) fn check_test_setups(
         return;
     };
     let app = app.as_deref().filter(|app| app.has_daemon());
+    let mut on_azure = None;
     for (test, node) in tests.iter().zip(nodes) {
         if let (TestSpec::Boot(test), Some(node)) = (test, node.get("boot")) {
             check_setup(reader, node, app, test);
+            // These tests share one VM, whose services start once.
+            if test.place == BootIn::Azure && *on_azure.get_or_insert(&test.setup) != &test.setup {
+                let message = "the boot tests on Azure have different `settings` or `before`";
+                let hint = "join them into one test";
+                reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
+            }
         }
     }
 }
@@ -179,13 +186,20 @@ fn check_setup(
         }
     }
     let missing = setup.missing_settings(app);
-    if !missing.is_empty() && node.get("settings").is_some() {
-        let message = format!(
-            "`app.needs` lists {}, which the test lacks",
-            missing.join(", ")
-        );
-        let hint = "add it to the test's `settings.env` or `settings.files`";
-        let place = node.place_of("settings");
-        reader.error_hint(DiagnosticCode::MissingKey, place, message, hint);
+    if missing.is_empty() {
+        return;
+    }
+    let message = format!(
+        "`app.needs` lists {}, which the test lacks",
+        missing.join(", ")
+    );
+    let hint = "add it to the test's `settings.env` or `settings.files`";
+    let connects =
+        |check: &ImageCheck| matches!(check, ImageCheck::Http(_) | ImageCheck::Tcp { .. });
+    if let Some(settings) = node.get("settings") {
+        reader.error_hint(DiagnosticCode::MissingKey, settings.place, message, hint);
+    } else if test.checks.iter().any(connects) {
+        let message = format!("{message}; if the services do not start, their checks are skipped");
+        reader.warn(DiagnosticCode::MissingKey, node.place, message, hint);
     }
 }

@@ -155,11 +155,11 @@ impl SandboxBackend<'_> {
         place.map(|place| place + 1)
     }
 
-    /// The number of distinct layers up to the last step that is not a `copy`.
+    /// The number of distinct layers up to the last step that does more than copy files.
     fn last_run(&self) -> usize {
         let steps = &self.request.bake.steps;
         let last = steps.iter().rposition(|step| {
-            let copied = matches!(step.action, StepAction::Copy(_));
+            let copied = matches!(step.action, StepAction::Copy(_) | StepAction::App(_));
             !copied && !step.action.is_setting()
         });
         let base = self.parents.len().max(1);

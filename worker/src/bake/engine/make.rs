@@ -13,7 +13,7 @@ use crate::bake::key::StepEnvironment;
 use crate::bake::leaks::find_leaks;
 use crate::bake::steps::run::{StepCommand, StepLabel, StepMounts};
 use crate::bake::steps::script::{SCRIPT_BYTES_MAX, unix_text};
-use crate::bake::steps::{copy, download, systemd, view};
+use crate::bake::steps::{app, copy, download, systemd, view};
 use crate::runner::AttemptError;
 use crate::tree_path::normal_path;
 
@@ -38,6 +38,13 @@ impl SandboxBackend<'_> {
         }) = &self.request.bake.steps[at].action
         {
             inputs.insert(from.clone(), format!("sha256:{sha256}"));
+        }
+        if let (StepAction::App(_), Some(daemon)) = (
+            &self.request.bake.steps[at].action,
+            self.bake.context.guest_daemon,
+        ) {
+            let digest = oast_artifacts::Digest::of(daemon.bytes);
+            inputs.insert("guestDaemon".to_owned(), digest.to_string());
         }
         if let Some(named) = self.bake.copied_image(at)? {
             let disk = named.image.disk_digest;
@@ -88,6 +95,15 @@ impl SandboxBackend<'_> {
             }
             StepAction::Ansible(play) => {
                 self.run_playbook(&label, at, play, &below, &folder, context)
+                    .await
+            }
+            StepAction::App(spec) => {
+                let (layer, files) = (self.bake.app_layer(spec)?, self.path("app"));
+                let writing = move || app::command(layer, &files);
+                let written = self.engine.tasks.blocking("write-app", writing).await?;
+                let (run, mounts) = written.map_err(|err| step_error(&label, &err, false))?;
+                let state = StepEnvironment::fresh();
+                self.run_commands(&label, &run, &state, &mounts, &below, &folder)
                     .await
             }
         }?;

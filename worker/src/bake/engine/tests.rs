@@ -361,6 +361,7 @@ fn bake_context(engine: &DiskEngine, finder: Arc<dyn LayerLookup>) -> BakeContex
         store: engine.store.clone(),
         finder,
         in_flight: Arc::default(),
+        guest_daemon: None,
         clock: engine.clock.clone(),
         tasks: engine.tasks.clone(),
         metrics: MetricsRegistry::new(),

@@ -77,6 +77,12 @@ impl ActiveBake<'_> {
                 let state = StepEnvironment::at(bake, index);
                 key::ansible(scope, parent, play, &state, &files, &self.freshness())
             }
+            StepAction::App(_) if os == OsFamily::Windows => {
+                return Err(AttemptError::failed(
+                    "Windows images have no guest daemon, and so no services or commands; keep only `app.needs`",
+                ));
+            }
+            StepAction::App(app) => key::app(scope, parent, &self.app_layer(app)?.inputs()),
         })
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use oast_proto::localcloud::v1 as wire;
 
 use crate::provider::{
-    FleetObservation, ImageRef, InstanceObservation, ProviderHealth, ProvisioningPhase,
-    SetObservation, SetSpec,
+    DaemonEndpoint, FleetObservation, ImageRef, InstanceObservation, ProviderHealth,
+    ProvisioningPhase, SetObservation, SetSpec,
 };
 
 pub(super) fn wire_image(image: &ImageRef) -> wire::Image {
@@ -26,13 +26,17 @@ fn millis(duration: Duration) -> u32 {
 }
 
 pub(super) fn wire_spec(spec: &SetSpec) -> wire::ScaleSetSpec {
+    let local = spec.local.clone().unwrap_or_default();
+    let connect = local.connections();
+    let connect = connect.map(|(port, target)| (u32::from(port), target.to_owned()));
     wire::ScaleSetSpec {
         name: spec.name.clone(),
         fleet: spec.fleet.clone(),
-        listen: spec.listen.to_string(),
+        listen: spec.listen.map(|at| at.to_string()).unwrap_or_default(),
         service_port: u32::from(spec.service_port),
         health: Some(wire::HealthCheck {
             path: spec.health.path.clone(),
+            port: spec.health.port.map_or(0, u32::from),
             status: u32::from(spec.health.status),
             host: spec.health.options.host.clone().unwrap_or_default(),
             headers: spec.health.options.headers.clone().into_iter().collect(),
@@ -46,6 +50,8 @@ pub(super) fn wire_spec(spec: &SetSpec) -> wire::ScaleSetSpec {
         drain_timeout_ms: millis(spec.drain_timeout),
         model: spec.model.as_ref().map(wire_image),
         tags: spec.tags.clone().into_iter().collect(),
+        connect: connect.collect(),
+        memory_bytes: local.memory.map_or(0, |size| size.bytes()),
     }
 }
 
@@ -124,6 +130,9 @@ pub(super) fn instance(i: &wire::Instance) -> InstanceObservation {
         protected: None,
         logs: Default::default(),
         rejection: None,
-        daemon: None,
+        daemon: i.daemon_address.parse().ok().map(|address| DaemonEndpoint {
+            address,
+            machine: i.machine.clone(),
+        }),
     }
 }

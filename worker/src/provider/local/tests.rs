@@ -12,6 +12,7 @@ use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
+use oast_local_cloud::permit::AddressPermits;
 use oast_local_cloud::{LocalCloudConfig, RunningCloud, start};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -24,6 +25,7 @@ use crate::provider::{
     OperationTarget, ProvisioningPhase, SetSpec,
 };
 
+mod app;
 pub(crate) mod fake;
 
 use fake::Fake;
@@ -54,6 +56,10 @@ pub(crate) async fn farm(dir: &Utf8PathBuf) -> Farm {
         data_dir: dir.join("cloud"),
         store_dir: dir.join("store"),
         token_file,
+        permit: AddressPermits {
+            connect: vec!["127.0.0.1:6432".parse().unwrap()],
+            listen: Vec::new(),
+        },
         ..LocalCloudConfig::default()
     };
     let fake = Fake::new(&tasks);
@@ -140,6 +146,7 @@ fn spec(name: &str) -> SetSpec {
         tags: [("owner".to_owned(), "test".to_owned())].into(),
         region: None,
         azure: None,
+        local: None,
     }
 }
 

@@ -127,6 +127,8 @@ fn a_boot_test_is_checked_against_the_app() {
     };
     assert_eq!(boot.setup.settings.env["DB_URL"], "0300");
     assert!(parsed(LINUX, &test("timeout: 1m")).problems.is_empty());
+    let warned = parsed(LINUX, &test("checks: [{ tcp: { port: 80 } }]"));
+    assert!(warned.value.is_some() && warned.problems[0].message.contains("skipped"));
     for (keys, expected) in [
         ("settings: { env: { DB_URL: a } }", "lists tls.key"),
         (

@@ -22,6 +22,8 @@ pub type Journal = Arc<Mutex<Vec<String>>>;
 pub struct Fake {
     pub tasks: TaskRegistry,
     pub journal: Journal,
+    /// Every boot that was prepared.
+    pub boots: Arc<Mutex<Vec<BootSpec>>>,
     crashes: Arc<Mutex<BTreeMap<String, CancellationToken>>>,
 }
 
@@ -30,6 +32,7 @@ impl Fake {
         Fake {
             tasks: tasks.clone(),
             journal: Journal::default(),
+            boots: Arc::default(),
             crashes: Arc::default(),
         }
     }
@@ -59,6 +62,7 @@ impl InstanceRuntime for Fake {
                 return Err(BootError::Refused("this image does not boot".to_owned()));
             }
             self.note("prepare", &spec);
+            self.boots.lock().unwrap().push(spec.clone());
             Ok(Box::new(Ready {
                 fake: self.clone(),
                 spec,

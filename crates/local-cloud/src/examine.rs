@@ -1,0 +1,108 @@
+//! Finds the settings of a set that this cloud does not permit or cannot provide.
+
+use std::net::SocketAddr;
+
+use super::guest::{DAEMON_PORT, HEALTH_PORT};
+use super::permit::AddressPermits;
+use super::spec::LocalSetSpec;
+
+/// A setting that keeps a set from working, and its fix.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SetObstacle {
+    /// What is wrong.
+    pub problem: String,
+    /// What to do.
+    pub fix: String,
+}
+
+/// The obstacle to listening on an address, if any.
+#[must_use]
+pub fn of_listener(permits: &AddressPermits, address: SocketAddr) -> Option<SetObstacle> {
+    (!permits.allows_listener(address)).then(|| SetObstacle {
+        problem: format!("the local cloud does not permit listening on {address}"),
+        fix: format!(
+            "write `listen: 127.0.0.1:{}`, or ask the operator to add \"{}\" to `permit.listen` in the local cloud's configuration",
+            address.port(),
+            address.ip()
+        ),
+    })
+}
+
+/// The obstacle to forwarding an instance's port to a target, if any.
+#[must_use]
+pub fn of_connection(
+    permits: &AddressPermits,
+    spec: &LocalSetSpec,
+    port: u16,
+    target: &str,
+) -> Option<SetObstacle> {
+    let own_ports = [DAEMON_PORT, HEALTH_PORT, spec.service_port];
+    if own_ports.contains(&port) || spec.health.port == Some(port) {
+        return Some(SetObstacle {
+            problem: format!("`local.connect` takes port {port}, on which the instance listens"),
+            fix: "choose another port in `local.connect`".to_owned(),
+        });
+    }
+    (!permits.allows_target(target)).then(|| SetObstacle {
+        problem: format!("the local cloud does not permit connections to {target}"),
+        fix: format!(
+            "ask the operator to add \"{target}\" to `permit.connect` in the local cloud's configuration, or start quickstart with `--permit {target}`"
+        ),
+    })
+}
+
+/// All obstacles of a set. `memory_problem` says why this host cannot limit memory.
+#[must_use]
+pub fn obstacles(
+    permits: &AddressPermits,
+    spec: &LocalSetSpec,
+    memory_problem: Option<&str>,
+) -> Vec<SetObstacle> {
+    let mut found = Vec::new();
+    found.extend(
+        spec.listen
+            .and_then(|address| of_listener(permits, address)),
+    );
+    for (port, target) in &spec.connect {
+        found.extend(of_connection(permits, spec, *port, target));
+    }
+    if let (Some(_), Some(cause)) = (spec.memory, memory_problem) {
+        found.push(SetObstacle {
+            problem: format!("the local cloud cannot limit memory: {cause}"),
+            fix: "remove `local.memory`, or run the local cloud as root or, with cgroup v2, under its systemd unit".to_owned(),
+        });
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_forbidden_setting_is_named_with_its_key() {
+        let permits = AddressPermits {
+            connect: vec!["127.0.0.1:6432".parse().unwrap()],
+            listen: vec!["192.0.2.4".parse().unwrap()],
+        };
+        let mut spec = LocalSetSpec::new("a", "till", "192.0.2.4:80".parse().ok(), 3000);
+        spec.connect.insert(5432, "127.0.0.1:6432".to_owned());
+        assert_eq!(obstacles(&permits, &spec, Some("unused")), []);
+
+        spec.listen = "0.0.0.0:80".parse().ok();
+        spec.connect.insert(25, "127.0.0.1:7443".to_owned());
+        spec.connect.insert(3000, "127.0.0.1:6432".to_owned());
+        spec.memory = Some(1 << 30);
+        let found = obstacles(&permits, &spec, Some("no controller"));
+        let keys = [
+            "`permit.listen`",
+            "`permit.connect`",
+            "another port",
+            "`local.memory`",
+        ];
+        assert_eq!(found.len(), keys.len(), "{found:?}");
+        for (obstacle, key) in found.iter().zip(keys) {
+            assert!(obstacle.fix.contains(key), "{obstacle:?}");
+        }
+    }
+}

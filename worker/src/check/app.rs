@@ -1,0 +1,260 @@
+//! Starts the services of an image's `app` in a boot test, where no farm delivers a release.
+//!
+//! The test's settings go to the guest daemon through the root shell, so this works wherever a
+//! test boots.
+
+use std::time::Duration;
+
+use oast_daemon::clock::{Clock, timeout};
+use oast_guest_protocol::app::ImageService;
+use oast_guest_protocol::layout::DAEMON_PATH;
+use oast_guest_protocol::{GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
+use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
+
+use super::{CheckTarget, GuestOutput, PAUSE, has_settled, name, quoted};
+use crate::runner::AttemptError;
+
+/// The fleet and the version that services see in a test.
+const TEST_NAME: &str = "test";
+/// The longest wait for the image's other units, such as a database, before the services start.
+const BOOT_WAIT: Duration = Duration::from_secs(30);
+/// The longest wait for services that lack settings.
+const INCOMPLETE_WAIT: Duration = Duration::from_secs(15);
+/// The number of output lines that a failure shows.
+const FAILURE_LINES: usize = 20;
+
+/// Runs the commands of `before` and starts the services, within `limit`. Returns the test to run
+/// next: if the services do not start and lack settings, it has no checks that need them.
+///
+/// # Errors
+/// A command or a service failed.
+pub async fn start_app(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    test: &BootTest,
+    limit: Duration,
+    mut told: impl FnMut(String),
+) -> Result<BootTest, AttemptError> {
+    let mut rest = test.clone();
+    let Some(app) = &test.setup.app else {
+        return Ok(rest);
+    };
+    let end = clock.monotonic() + limit;
+    let left = || end.saturating_sub(clock.monotonic());
+    wait_for_boot(clock, machine, BOOT_WAIT.min(limit / 2)).await;
+    let installed = run(clock, machine, &install_command(test), left()).await?;
+    installed
+        .output
+        .lines()
+        .for_each(|line| told(line.to_owned()));
+    if installed.status != 0 {
+        let reason = match test.setup.before.is_empty() {
+            true => "the guest daemon did not accept the test's settings",
+            false => "a command of `before` failed in the boot test",
+        };
+        return Err(failure(reason, &installed));
+    }
+    let missing = test.setup.missing_settings(app).join(", ");
+    let patience = match missing.is_empty() {
+        true => left(),
+        false => INCOMPLETE_WAIT.min(left() / 2),
+    };
+    // The daemon's own report is better than a timeout, so it must come first.
+    let seconds = patience.as_secs().saturating_sub(1).max(1);
+    let wait = format!("{DAEMON_PATH} wait {seconds}");
+    let started = run(clock, machine, &wait, left()).await?;
+    let units = unit_names(app);
+    if !missing.is_empty() {
+        rest.allow_failed_units.extend(units.iter().cloned());
+    }
+    let is_allowed = |unit: &String| {
+        let mut allowed = test.allow_failed_units.iter();
+        allowed.any(|name| is_same_unit(name, unit))
+    };
+    if started.status == 0 {
+        told("app: its services run".to_owned());
+    } else if !missing.is_empty() {
+        told(format!(
+            "warning: the services did not start, and the test gives them no {missing}; add `settings` to the test"
+        ));
+        started
+            .output
+            .lines()
+            .for_each(|line| told(line.to_owned()));
+        rest.checks.retain(|check| {
+            let is_skipped = needs_services(check, &units);
+            if is_skipped {
+                told(format!("warning: {} is skipped", name(check)));
+            }
+            !is_skipped
+        });
+    } else if !units.iter().any(is_allowed) {
+        return Err(failure(
+            "the services of `app` did not start in the boot test",
+            &started,
+        ));
+    }
+    // Otherwise the last part of the test decides whether the failed unit is an allowed one.
+    Ok(rest)
+}
+
+async fn wait_for_boot(clock: &dyn Clock, machine: &CheckTarget, limit: Duration) {
+    let end = clock.monotonic() + limit;
+    while clock.monotonic() < end && !has_settled(clock, machine, limit).await {
+        clock.sleep(PAUSE).await;
+    }
+}
+
+async fn run(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    command: &str,
+    limit: Duration,
+) -> Result<GuestOutput, AttemptError> {
+    match timeout(clock, limit, machine.shell.run(command)).await {
+        Ok(ran) => ran.map_err(|why| AttemptError::errored(format!("start the app: {why}"))),
+        Err(_) => Err(AttemptError::failed(
+            "the services of `app` and the commands of `before` took longer than the test's `timeout`",
+        )),
+    }
+}
+
+fn install_command(test: &BootTest) -> String {
+    let release = serde_json::to_string(&release(&test.setup.settings));
+    let release = quoted(&release.expect("a release has only text keys"));
+    let mut command = format!("printf %s {release} | {DAEMON_PATH} install");
+    for name in &test.setup.before {
+        command.push_str(" --before ");
+        command.push_str(&quoted(name));
+    }
+    command
+}
+
+fn release(settings: &TestSettings) -> GuestRelease {
+    let variables = settings.env.iter().map(|(name, value)| GuestVariable {
+        name: name.clone(),
+        value: value.clone(),
+        secret: false,
+    });
+    let files = settings.files.iter().map(|(name, content)| GuestFile {
+        name: name.clone(),
+        content: content.as_bytes().into(),
+        secret: false,
+    });
+    GuestRelease {
+        id: GuestReleaseId {
+            fleet: TEST_NAME.to_owned(),
+            version: TEST_NAME.to_owned(),
+            ..GuestReleaseId::default()
+        },
+        variables: variables.collect(),
+        files: files.collect(),
+        ..GuestRelease::default()
+    }
+}
+
+fn unit_names(app: &AppSpec) -> Vec<String> {
+    let units = app.services.iter().map(|(name, service)| {
+        let service = ImageService {
+            unit: service.unit.clone(),
+            ..ImageService::default()
+        };
+        service.unit_name(name)
+    });
+    units.collect()
+}
+
+fn is_same_unit(written: &str, unit: &str) -> bool {
+    written == unit || unit.strip_suffix(".service") == Some(written)
+}
+
+fn needs_services(check: &ImageCheck, units: &[String]) -> bool {
+    match check {
+        ImageCheck::Http(_) | ImageCheck::Tcp { .. } => true,
+        ImageCheck::SystemdUnit(name) => units.iter().any(|unit| is_same_unit(name, unit)),
+        ImageCheck::Closed { .. } | ImageCheck::Command(_) | ImageCheck::File { .. } => false,
+    }
+}
+
+fn failure(reason: &str, ran: &GuestOutput) -> AttemptError {
+    let mut details: Vec<String> = ran.output.lines().map(str::to_owned).collect();
+    details.drain(..details.len().saturating_sub(FAILURE_LINES));
+    AttemptError::Failed {
+        reason: reason.to_owned(),
+        details,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{IpAddr, Ipv4Addr};
+    use std::sync::{Arc, Mutex};
+
+    use futures_util::future::BoxFuture;
+    use oast_daemon::clock::SystemClock;
+    use oast_model::pipeline::{TestSpec, expand_app, parse};
+
+    use super::*;
+    use crate::check::GuestShell;
+
+    /// A booted machine whose services crash.
+    #[derive(Debug, Default)]
+    struct CrashingApp(Mutex<Vec<String>>);
+
+    impl GuestShell for CrashingApp {
+        fn run<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<GuestOutput, String>> {
+            self.0.lock().unwrap().push(command.to_owned());
+            let (status, output) = match command.contains(" wait ") {
+                true => (1, "web: no database".to_owned()),
+                false => (0, String::new()),
+            };
+            Box::pin(async move { Ok(GuestOutput { status, output }) })
+        }
+    }
+
+    /// The result, and the commands and log lines on the way to it.
+    async fn start(keys: &str) -> (Result<BootTest, AttemptError>, String) {
+        let text = format!(
+            "apiVersion: oast/v1\nname: till\nteam: shop\nbake: {{ from: debian-13 }}\n\
+             app: {{ needs: [DB], services: {{ web: {{ command: till }} }}, commands: {{ seed: {{ command: id }} }} }}\n\
+             test: [{{ boot: {{ checks: [{{ tcp: {{ port: 80 }} }}, {{ command: id }}], {keys} }} }}]\n\
+             publish: {{ image: till, channel: stable }}\n"
+        );
+        let mut pipeline = parse("oast.yaml", &text).into_result().unwrap();
+        expand_app(&mut pipeline);
+        let TestSpec::Boot(test) = &pipeline.test[0] else {
+            unreachable!("it is a boot test");
+        };
+        let shell = Arc::new(CrashingApp::default());
+        let machine = CheckTarget {
+            dial: Arc::new(IpAddr::from(Ipv4Addr::LOCALHOST)),
+            shell: shell.clone(),
+        };
+        let told = |line: String| shell.0.lock().unwrap().push(line);
+        let limit = Duration::from_secs(60);
+        let result = start_app(&SystemClock, &machine, test, limit, told).await;
+        let said = shell.0.lock().unwrap().join("\n");
+        (result, said)
+    }
+
+    #[tokio::test]
+    async fn a_crash_with_all_settings_fails_the_test_with_the_services_own_line() {
+        let (result, said) = start("settings: { env: { DB: \"it's\" } }, before: [seed]").await;
+        assert!(said.contains(r#""value":"it'\''s""#), "{said}");
+        assert!(said.contains("install --before 'seed'"), "{said}");
+        assert!(
+            matches!(&result, Err(AttemptError::Failed { details, .. }) if details == &["web: no database"]),
+            "{result:?}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_crash_without_settings_skips_only_the_checks_that_need_the_services() {
+        let (result, said) = start("timeout: 1m").await;
+        let rest = result.unwrap();
+        assert_eq!(rest.checks, [ImageCheck::Command("id".to_owned())]);
+        assert_eq!(rest.allow_failed_units, ["app-web.service"]);
+        assert!(said.contains("gives them no DB"), "{said}");
+        assert!(said.contains("tcp :80 is skipped"), "{said}");
+    }
+}

@@ -1,0 +1,49 @@
+//! Asks the local cloud whether it permits and can provide a fleet's settings.
+
+use std::time::Duration;
+
+use oast_model::fleet::FleetFinding;
+use oast_model::resource::FleetSpec;
+use oast_proto::localcloud::v1 as wire;
+use tonic::Code;
+
+use super::convert::wire_spec;
+use super::{CALL, LocalProvider, timed};
+use crate::fleet::set_spec;
+use crate::provider::FleetExamination;
+
+/// Permits change when the local cloud restarts. A waiting rollout must notice that in time.
+const VALID_FOR: Duration = Duration::from_secs(10);
+
+/// `None` if the fleet asks for nothing that the cloud could refuse.
+pub(super) async fn fleet(provider: &LocalProvider, fleet: &FleetSpec) -> Option<FleetExamination> {
+    let is_exposed = fleet.listen.is_some_and(|at| !at.ip().is_loopback());
+    if fleet.local.is_none() && !is_exposed {
+        return None;
+    }
+    // The settings in question are the same for all of a fleet's sets.
+    let spec = Some(wire_spec(&set_spec(fleet, fleet.sets.first()?, None)));
+    let call = timed(wire::ExamineSetRequest { spec }, CALL);
+    let findings = match provider.client.clone().examine_set(call).await {
+        Ok(answer) => {
+            let obstacles = answer.into_inner().obstacles.into_iter();
+            let blockers = obstacles.map(|one| FleetFinding::blocker(one.problem, one.fix));
+            blockers.collect()
+        }
+        Err(status) if status.code() == Code::Unimplemented => vec![FleetFinding::blocker(
+            "the local cloud is too old for `local`, and listens only on loopback",
+            "upgrade and restart the local cloud",
+        )],
+        Err(status) => vec![FleetFinding::blocker(
+            format!(
+                "the local cloud could not check the fleet: {}",
+                status.message()
+            ),
+            "check that it runs, and the worker's [local_cloud]",
+        )],
+    };
+    Some(FleetExamination {
+        findings,
+        valid_for: VALID_FOR,
+    })
+}
