@@ -30,9 +30,10 @@ const DEPENDS: &str = "git, e2fsprogs, gpgv, uidmap, ca-certificates, passwd, ma
 const MAINTAINER: &str = "The Oast developers <oast@example.invalid>";
 const SUMMARY: &str = "build farm that bakes virtual-machine images and rolls them out";
 /// Units and related files, with their install directories.
-const FILES: [(&str, &str); 5] = [
+const FILES: [(&str, &str); 6] = [
     ("oast-coordinator.service", "usr/lib/systemd/system"),
     ("oast-worker.service", "usr/lib/systemd/system"),
+    ("oast-local-cloud.service", "usr/lib/systemd/system"),
     ("oast-ship.service", "usr/lib/systemd/system"),
     ("oast.sysusers", "usr/lib/sysusers.d/oast.conf"),
     ("oast.tmpfiles", "usr/lib/tmpfiles.d/oast.conf"),
@@ -192,6 +193,7 @@ impl PackageTree {
             ("deploy/grafana", "usr/share/oast/grafana"),
             ("deploy/package/config", "usr/share/oast/examples/config"),
             ("examples/web", "usr/share/oast/examples/web"),
+            ("examples/hello", "usr/share/oast/examples/hello"),
             ("LICENSE", "usr/share/doc/oast/copyright"),
             ("README.md", "usr/share/doc/oast/README.md"),
             ("CHANGELOG.md", "usr/share/doc/oast/changelog"),

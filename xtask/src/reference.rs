@@ -49,9 +49,17 @@ const WORKER: &[ConfigTable] = &[
         "AttestationSettings",
     ),
 ];
+const LOCAL_CLOUD: &[ConfigTable] = &[
+    ("", "crates/local-cloud/src/lib.rs", "LocalCloudConfig"),
+    (
+        "[permit]",
+        "crates/local-cloud/src/permit.rs",
+        "AddressPermits",
+    ),
+];
 const SHIP: &[ConfigTable] = &[("", "crates/azure-farm/src/logs.rs", "ShipConfig")];
 
-const FILES: [(&str, &str, &[ConfigTable]); 3] = [
+const FILES: [(&str, &str, &[ConfigTable]); 4] = [
     (
         "Members",
         "`oast coordinator --config FILE`; with the package `/etc/oast/member/coordinator.toml`.",
@@ -61,6 +69,11 @@ const FILES: [(&str, &str, &[ConfigTable]); 3] = [
         "Workers",
         "`oast worker --config FILE`; with the package `/etc/oast/worker.toml`. `[log]` and `[limits]` are those of members.",
         WORKER,
+    ),
+    (
+        "Local cloud",
+        "With the package `/etc/oast/local-cloud.toml`. `[limits]` is that of members.",
+        LOCAL_CLOUD,
     ),
     (
         "Log Analytics and traces",

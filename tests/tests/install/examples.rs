@@ -23,6 +23,7 @@ const PREPARE: &str = "cd; ip route add local 10.0.0.0/16 dev lo
     oast operator init
     oast operator worker-token create --name w1 --command | sh
     systemctl stop oast-coordinator
+    cp -a /var/lib/oast/shared /root/shared
     cp -r /var/lib/oast/worker/tls /root/tls";
 /// A closed port of the test host, in place of Azure's services.
 const NOWHERE: &str = "http://127.0.0.1:9";
@@ -102,6 +103,12 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
             "/usr/share/oast/examples/config/ship.toml",
             "position=",
         )
+    } else if has("permit") {
+        (
+            "local-cloud",
+            "/usr/share/oast/examples/config/local-cloud.toml",
+            "Local cloud serves",
+        )
     } else if has("farm") || toml::from_str::<CoordinatorConfig>(text).is_ok() {
         (
             "coordinator",
@@ -131,6 +138,9 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
         redirect_azure(vault, "azure.")?;
     }
     hosts.on("op", "rm -rf /var/lib/oast/*")?;
+    if command == "local-cloud" || config.contains_key("local_cloud") {
+        hosts.on("op", "cp -a /root/shared /var/lib/oast/")?;
+    }
     hosts.write("op", "/root/example.toml", &config.to_string())?;
     let tls = config.get("tls").and_then(|tls| tls.get("dir")?.as_str());
     if let Some(folder) = tls.filter(|_| command == "worker") {

@@ -39,13 +39,13 @@ async fn a_farm_is_installed_by_typing_what_the_page_says() -> Result<()> {
     let Some(media) = InstallMedia::provide(test).await? else {
         return Ok(());
     };
-    let hosts = media.boot(&["m1", "m2", "m3", "m4", "m5"], &["w1", "w2"])?;
+    let hosts = media.boot(&["m1", "m2", "m3", "m4", "m5", "s1"], &["w1", "w2"])?;
     give_tarball(&hosts, &media.package)?;
     hosts.connect_archive("w1").await?;
     hosts.write("op", "/tmp/cwd", "/root")?;
     let mut sections = sections(&fs::read_to_string(need::workspace().join(PAGE))?);
     sections.retain(|(_, lines)| !lines.is_empty());
-    ensure!(sections.len() == 10, "{sections:?}");
+    ensure!(sections.len() == 11, "{sections:?}");
     let (mut to_farm, mut to_image) = (Duration::ZERO, Duration::ZERO);
     for (title, lines) in sections {
         let began = Instant::now();
@@ -127,6 +127,14 @@ fn verify(hosts: &Hosts, section: &str) -> Result<String> {
             hosts.on("w1", &format!("sed -i '{edit}' /etc/oast/worker.toml"))?;
             hosts.on("op", "oast image show app")
         }
+        "Run fleets on the local cloud" => {
+            let page = "curl -fsS http://s1.example:8081/ | grep 'Hello from staging'";
+            hosts.eventually("op", page)?;
+            // Its instances come back with their settings, although no worker delivers them.
+            hosts.on("s1", "systemctl stop oast-worker; systemctl restart oast-local-cloud")?;
+            hosts.eventually("op", page)?;
+            hosts.on("s1", "systemctl stop oast-local-cloud")
+        }
         "Monitor with Prometheus" => {
             let query = "promtool query instant http://localhost:9090 'sum(up)'";
             hosts.eventually("op", &format!("{query} | grep '=> 4 '"))
@@ -148,7 +156,7 @@ fn verify(hosts: &Hosts, section: &str) -> Result<String> {
         "Remove" => hosts.on("w1", "test ! -e /usr/bin/oast -a -e /etc/oast/worker.toml; ! systemctl is-active oast-worker"),
         "Install from the tarball or image" => {
             fresh::doctor_names_each_fix(hosts, "w2")?;
-            let files = "systemctl cat oast-coordinator oast-worker oast-ship
+            let files = "systemctl cat oast-coordinator oast-worker oast-local-cloud oast-ship
                 cd /usr/share; ls man/man1/oast.1.gz bash-completion/completions/oast
                 ls oast/prometheus/oast.alerts.yml oast/grafana/dashboards/oast-overview.json";
             hosts.on("w2", files)
