@@ -23,6 +23,7 @@ pub mod reservations;
 pub mod sessions;
 pub mod shells;
 pub mod term_state;
+mod tickets;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

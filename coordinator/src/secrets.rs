@@ -4,6 +4,7 @@
 //! members' configuration holds. Below it, they are files in a shared directory (`folder`), which
 //! `migration` imports once the version rises. See docs/decisions/0062.
 
+mod authority;
 mod folder;
 mod migration;
 pub mod monitor;
@@ -136,6 +137,9 @@ pub enum SecretError {
     /// The farm has reached cluster version 4 only just, or its import is blocked.
     #[error("the ledger has no signing key yet: try again, or see `oast doctor`")]
     NoSigningKey,
+    /// The command that stores the key has not been applied here yet.
+    #[error("the ledger has no instance authority yet: try again")]
+    NoInstanceAuthority,
     /// The value is not text, and workers accept only text.
     #[error("secret `{0}` is no text, which a task cannot be given")]
     NotText(SecretName),

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //! sets ensured, image prefetched
-//!   each instance, in parallel:  observe -> [drain -> reimage | create | restart] -> healthy
-//!                                        -> probe gates directly -> undrain -> serving
+//!   each instance, in parallel:  observe -> [drain -> stop services -> reimage | create | restart]
+//!                  -> deliver the release -> healthy -> probe gates directly -> undrain -> serving
 //! ```
 //!
 //! The leader has already chosen the instances and the version. Observed state determines the
@@ -27,14 +27,18 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt, StreamExt};
 use oast_daemon::clock::{SharedClock, timeout};
 use oast_daemon::telemetry::chain;
-use oast_model::fleet::DeployImage;
-use oast_model::pipeline::RolloutGate;
+use oast_guest_protocol::GuestRelease;
+use oast_model::fleet::{DaemonVersion, DeployImage};
+use oast_model::pipeline::{AppSpec, RolloutGate};
+use oast_model::release::ReleaseSettings;
 use oast_model::resource::FleetSpec;
 use oast_model::task::{BatchOrder, BatchOutput};
 use tokio::sync::watch;
 use tracing::debug;
 
 use crate::fleet::{cloud_set, image_ref, place, set_spec, team_tags};
+use crate::guest::release::{for_fleet, release_message};
+use crate::guest::{FleetDaemons, GuestClient};
 use crate::provider::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, ProviderError, SetSpec,
 };
@@ -67,6 +71,10 @@ pub struct AssignedBatch {
     pub healthy_deadline: Duration,
     /// The fleet's good version, which its sets use for new instances.
     pub good: Option<DeployImage>,
+    /// The versions of the fleet that have a guest daemon.
+    pub daemons: Vec<DaemonVersion>,
+    /// The release to deliver, if the version has an `app`.
+    pub settings: Option<Box<ReleaseSettings>>,
 }
 
 /// Carries out batches on a provider.
@@ -74,6 +82,8 @@ pub struct AssignedBatch {
 pub struct BatchExecutor {
     /// The cloud.
     pub provider: Arc<dyn FleetProvider>,
+    /// Reaches the daemons in instances.
+    pub guests: GuestClient,
     /// For deadlines.
     pub clock: SharedClock,
 }
@@ -101,6 +111,11 @@ struct BatchContext<'a> {
     attempt: &'a TaskAttempt,
     batch: &'a AssignedBatch,
     image: Option<ImageRef>,
+    daemons: FleetDaemons,
+    /// What the instances receive, if the image has a daemon.
+    release: Option<GuestRelease>,
+    /// The identity document of new instances, if the image has a daemon.
+    identity: Option<String>,
     seen: watch::Receiver<Option<FleetObservation>>,
     /// The error of the last provider query, which makes earlier observations stale.
     outage: watch::Receiver<Option<String>>,
@@ -116,7 +131,11 @@ impl BatchExecutor {
     ) -> Result<BatchOutput, AttemptError> {
         let (tell, seen) = watch::channel(None);
         let (tell_outage, outage) = watch::channel(None);
+        let (provider, token) = (self.provider.clone(), attempt.lease.token);
         let work = BatchContext {
+            daemons: self.guests.for_lease(provider, &batch.fleet.name, token),
+            release: None,
+            identity: None,
             executor: self,
             attempt,
             batch,
@@ -155,10 +174,11 @@ impl BatchExecutor {
 }
 
 impl BatchContext<'_> {
-    async fn run(self) -> Result<BatchOutput, AttemptError> {
+    async fn run(mut self) -> Result<BatchOutput, AttemptError> {
         if self.batch.order.is_teardown() {
             return self.tear_down().await;
         }
+        self.prepare_release().await?;
         self.ensure_sets().await?;
         if let Some(image) = &self.image {
             self.attempt
@@ -195,7 +215,41 @@ impl BatchContext<'_> {
             output.instances.push(instance);
             output.readings.extend(readings);
         }
+        let has_failed = output.instances.iter().any(|instance| !instance.good);
+        if has_failed && self.release.is_some() && self.batch.order.batch.is_none() {
+            // A daemon that refuses a release, or a service that crashes, fails within a second.
+            self.executor.clock.sleep(REPAIR_PAUSE).await;
+        }
         Ok(output)
+    }
+
+    /// Gathers what instances with a daemon need, before any of them is drained.
+    async fn prepare_release(&mut self) -> Result<(), AttemptError> {
+        let app = self
+            .batch
+            .image
+            .as_ref()
+            .and_then(|image| image.app.as_deref());
+        if !app.is_some_and(AppSpec::has_daemon) {
+            return Ok(());
+        }
+        let Some(settings) = &self.batch.settings else {
+            return Err(self.rejected("the batch came without its release".to_owned()));
+        };
+        let release = release_message(settings, &self.attempt.secrets.0);
+        let release = release.map_err(|missing| self.rejected(missing))?;
+        self.release = Some(for_fleet(release, &self.batch.fleet));
+        let mut tries = 0;
+        while self.identity.is_none() {
+            self.attempt.lease.permit().await?;
+            match self.daemons.identity().await {
+                Ok(identity) => self.identity = Some(identity),
+                Err(error) if tries >= RETRIES_MAX => return Err(self.rejected(error.to_string())),
+                Err(_) => self.executor.clock.sleep(RETRY_MAX / 2).await,
+            }
+            tries += 1;
+        }
+        Ok(())
     }
 
     /// An infrastructure error, which does not count against the version.

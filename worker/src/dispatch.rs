@@ -14,6 +14,7 @@ use crate::bake::cloud::CloudBaker;
 use crate::bake::engine::DiskEngine;
 use crate::bake::{BakeContext, BakeRequest};
 use crate::batch::{AssignedBatch, BatchExecutor};
+use crate::guest::GuestClient;
 use crate::provider::{ProviderSet, missing_provider_message};
 use crate::publish::{self, ImageCopy, ImageGallery};
 use crate::runner::{self, AttemptError, TaskAttempt};
@@ -29,6 +30,7 @@ pub(crate) struct TaskDispatcher {
     pub(crate) bake_context: BakeContext,
     pub(crate) tester: ImageTester,
     pub(crate) providers: ProviderSet,
+    pub(crate) guests: GuestClient,
     pub(crate) gallery: Option<Arc<dyn ImageGallery>>,
     pub(crate) clock: SharedClock,
     pub(crate) store: ArtifactStore,
@@ -156,6 +158,8 @@ impl runner::TaskExecutor for TaskDispatcher {
                 gates,
                 healthy_deadline,
                 good,
+                daemons,
+                settings,
             } => {
                 let Some(provider) = self.providers.by_kind(fleet.provider) else {
                     return Err(AttemptError::errored(missing_provider_message(
@@ -164,6 +168,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 };
                 let executor = BatchExecutor {
                     provider: provider.clone(),
+                    guests: self.guests.clone(),
                     clock: self.clock.clone(),
                 };
                 let batch = AssignedBatch {
@@ -173,6 +178,8 @@ impl runner::TaskExecutor for TaskDispatcher {
                     gates,
                     healthy_deadline: healthy_deadline.duration(),
                     good,
+                    daemons,
+                    settings,
                 };
                 Ok(WorkOutput::Batch(executor.run(attempt, &batch).await?))
             }

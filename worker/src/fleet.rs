@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_guest_protocol::HEALTH_PORT;
+use oast_guest_protocol::{HEALTH_PATH, HEALTH_PORT};
 use oast_http::ProbeOptions;
 use oast_model::azure::route::CopyRoute;
 use oast_model::fleet::{
@@ -73,7 +73,7 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
             (service_port, http.path.as_str(), http.status, options)
         }
         HealthProbe::Tcp(port) => (port, "", 200, ProbeOptions::default()),
-        HealthProbe::Daemon => (HEALTH_PORT, "/healthz", 200, ProbeOptions::default()),
+        HealthProbe::Daemon => (HEALTH_PORT, HEALTH_PATH, 200, ProbeOptions::default()),
     };
     SetSpec {
         name: cloud_set(fleet, set),
@@ -126,9 +126,11 @@ pub fn version_of(image: &ImageRef) -> Option<VersionRef> {
     })
 }
 
-/// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
-/// declare are omitted.
-pub fn observation(fleet: &FleetSpec, seen: &FleetObservation) -> ObservedFleet {
+/// The instances of the sets that a fleet declares, with the model's names.
+pub fn named_instances<'s>(
+    fleet: &FleetSpec,
+    seen: &'s FleetObservation,
+) -> Vec<(InstanceName, &'s InstanceObservation)> {
     let mut instances = Vec::new();
     for set in &fleet.sets {
         let cloud_name = cloud_set(fleet, set);
@@ -137,10 +139,18 @@ pub fn observation(fleet: &FleetSpec, seen: &FleetObservation) -> ObservedFleet 
         };
         for instance in &found.instances {
             if let Ok(name) = InstanceName::new(format!("{}-{}", set.name, instance.id)) {
-                instances.push(view(name, instance));
+                instances.push((name, instance));
             }
         }
     }
+    instances
+}
+
+/// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
+/// declare are omitted.
+pub fn observation(fleet: &FleetSpec, seen: &FleetObservation) -> ObservedFleet {
+    let named = named_instances(fleet, seen).into_iter();
+    let mut instances: Vec<InstanceView> = named.map(|(name, seen)| view(name, seen)).collect();
     instances.sort_by(|a, b| a.name.cmp(&b.name));
     let room = seen.room.iter().filter_map(|room| {
         Some(RegionHeadroom {

@@ -3,6 +3,7 @@
 //! * [`session`] holds the stream to the leader; [`runner`] runs one attempt per lease.
 //! * [`source`] checks out a commit, [`bake`] builds the image, [`test`] boots and checks it.
 //! * [`batch`] replaces instances through a [`provider`]; [`observe`] reports the state of fleets.
+//!   Both reach the daemons in instances through [`guest`].
 //!
 //! A worker schedules nothing and holds no farm state, only caches. Namespaces, the Debian
 //! bootstrap, disk formats and Azure are in other crates.
@@ -27,6 +28,7 @@ mod credentials;
 mod dispatch;
 pub mod fleet;
 mod gate_counter;
+pub mod guest;
 pub mod join;
 pub mod lease;
 pub mod locks;

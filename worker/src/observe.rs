@@ -24,26 +24,40 @@ use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::chain;
 use oast_model::codec::Packed as _;
 use oast_model::fleet::{FleetWatch, GateProbe, GateReading, ObservedFleet};
+use oast_model::names::InstanceName;
 use oast_proto::worker::v1 as wire;
 use tokio::sync::Notify;
 use tracing::{debug, error};
 
 use crate::fleet;
 use crate::gate_counter::GateCounter;
+use crate::guest::streams::StatusStreams;
+use crate::guest::{FleetDaemons, GuestClient};
 use crate::probe::{self, LogQueryService, ProbeSubject, PrometheusServer};
-use crate::provider::{FleetObservation, ProviderSet, missing_provider_message};
+use crate::provider::{
+    FleetObservation, FleetProvider, InstanceObservation, ProviderSet, missing_provider_message,
+};
 use examination::Examiner;
 use log_errors::LogErrorGates;
 use measure::{GateHistory, GateQuery};
 
 /// Interval between gate evaluations of a soaking batch.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause per instance after an observation that a daemon's status caused. An observation lists
+/// every instance, so this bounds the bytes per second that the leader receives.
+const STATUS_PAUSE: Duration = Duration::from_micros(500);
+/// The shortest interval between observations that differ only in their figures.
+const FIGURES_INTERVAL: Duration = Duration::from_secs(2);
+/// The same per instance, for large fleets.
+const FIGURES_PAUSE: Duration = Duration::from_millis(5);
 
 /// An observer's dependencies.
 #[derive(Clone, Debug)]
 pub struct ObserverOptions {
     /// The clouds that this worker reaches.
     pub providers: ProviderSet,
+    /// Reaches the daemons in instances.
+    pub guests: GuestClient,
     /// For delays.
     pub clock: SharedClock,
     /// Where tasks are registered.
@@ -78,6 +92,8 @@ struct ObserverState {
     newest: BTreeMap<String, ObservedFleet>,
     /// They outlive the watches, which restart with every batch.
     examiners: BTreeMap<String, Examiner>,
+    /// So do the daemons' status streams.
+    streams: BTreeMap<String, StatusStreams>,
 }
 
 #[derive(Debug)]
@@ -120,6 +136,16 @@ impl FleetObserver {
             }
         }
         let mut state = self.state();
+        let ObserverState {
+            fleets, streams, ..
+        } = &mut *state;
+        streams.retain(|name, _| {
+            let specs = fleets.get(name).zip(wanted.get(name));
+            specs.is_some_and(|(old, new)| {
+                let (old, new) = (&old.spec.fleet, &new.fleet);
+                (old.provider, &old.team) == (new.provider, &new.team)
+            })
+        });
         state.fleets.retain(|name, watched| {
             let same = wanted.get(name) == Some(&watched.spec);
             if !same {
@@ -132,6 +158,7 @@ impl FleetObserver {
             unsent,
             newest,
             examiners,
+            ..
         } = &mut *state;
         examiners.retain(|name, examiner| {
             wanted
@@ -161,12 +188,37 @@ impl FleetObserver {
                 name,
                 spec,
                 examiner,
+                streams: None,
                 memory: GateHistory::new(began),
                 log_errors: LogErrorGates::new(began),
             }
             .run()
             .await;
         })
+    }
+
+    /// The daemons of a watched fleet, with the running instances that have one.
+    pub fn daemons(
+        &self,
+        fleet: &str,
+    ) -> Option<(FleetDaemons, Vec<(InstanceName, InstanceObservation)>)> {
+        let streams = self.state().streams.get(fleet)?.clone();
+        Some((streams.daemons().clone(), streams.instances()))
+    }
+
+    /// The status streams of a fleet, which are created at their first use.
+    fn streams(&self, spec: &FleetWatch, provider: &Arc<dyn FleetProvider>) -> StatusStreams {
+        let (options, name) = (&self.inner.options, &spec.fleet.name);
+        let create = || {
+            let daemons = options.guests.for_watch(provider.clone(), name);
+            StatusStreams::new(daemons, options.tasks.clone())
+        };
+        let mut state = self.state();
+        // A watch that was just cancelled must leave nothing behind.
+        match state.fleets.contains_key(name.as_str()) {
+            true => (state.streams.entry(name.to_string()).or_insert_with(create)).clone(),
+            false => create(),
+        }
     }
 
     /// Stops all watches when the session ends, until the next leader requests them.
@@ -222,6 +274,8 @@ struct FleetWatcher {
     name: String,
     spec: FleetWatch,
     examiner: Examiner,
+    /// Present once the provider is known.
+    streams: Option<StatusStreams>,
     /// The measurements for the current batch.
     memory: GateHistory,
     log_errors: LogErrorGates,
@@ -248,6 +302,8 @@ impl FleetWatcher {
         if let Some(farm) = &self.spec.farm {
             provider.identify(farm);
         }
+        let streams = self.observer.streams(&self.spec, &provider);
+        self.streams = Some(streams.clone());
         let mut stream = provider.watch(&fleet_name);
         let clock = self.observer.inner.options.clock.clone();
         // The watch's first item is requested after this point, so it is newer than the probe.
@@ -256,8 +312,10 @@ impl FleetWatcher {
         let mut readings = Vec::new();
         let mut next_round = clock.monotonic();
         let mut examinations = self.examiner.run(provider.clone(), clock.clone()).fuse();
+        let (mut next_status, mut next_figures) = (next_round, next_round);
         loop {
             let probing = self.spec.probe.is_some() && seen.is_some();
+            let follows = responds && streams.count() > 0;
             tokio::select! {
                 // Biased: publish a change before starting the next round of probes.
                 biased;
@@ -268,6 +326,10 @@ impl FleetWatcher {
                 }
                 item = stream.next() => match item {
                     Some(Ok(now)) => {
+                        streams.follow(&self.spec, &now);
+                        if seen.is_none() {
+                            streams.catch_up().await;
+                        }
                         self.publish_readings(&now, &readings);
                         (seen, responds) = (Some(now), true);
                     }
@@ -284,6 +346,23 @@ impl FleetWatcher {
                         clock.sleep(PROBE_INTERVAL).await;
                     }
                 },
+                () = async {
+                    clock.sleep_until(next_status).await;
+                    streams.changed().await;
+                }, if follows => {
+                    if let Some(now) = &seen {
+                        self.publish_readings(now, &readings);
+                    }
+                    next_status = clock.monotonic() + STATUS_PAUSE * streams.count();
+                }
+                () = clock.sleep_until(next_figures), if follows => {
+                    if let Some(now) = &seen {
+                        streams.throttle_figures(&mut self.view(now), true);
+                        self.publish_readings(now, &readings);
+                    }
+                    let pause = FIGURES_INTERVAL.max(FIGURES_PAUSE * streams.count());
+                    next_figures = clock.monotonic() + pause;
+                }
                 () = clock.sleep_until(next_round), if probing => {
                     if let (Some(now), Some(probe)) = (seen.clone(), self.spec.probe.clone()) {
                         // The watch is paused meanwhile; a round takes at most one timeout.
@@ -296,7 +375,20 @@ impl FleetWatcher {
         }
     }
 
+    /// The provider's observation with the daemons' latest reports.
+    fn view(&self, seen: &FleetObservation) -> ObservedFleet {
+        let mut view = fleet::observation(&self.spec.fleet, seen);
+        if let Some(streams) = &self.streams {
+            streams.merge(&mut view);
+        }
+        view
+    }
+
     fn publish_readings(&self, seen: &FleetObservation, readings: &[GateReading]) {
+        let mut view = self.view(seen);
+        if let Some(streams) = &self.streams {
+            streams.throttle_figures(&mut view, false);
+        }
         let probe = self.spec.probe.as_ref();
         let findings = self.examiner.findings();
         self.publish(ObservedFleet {
@@ -305,7 +397,7 @@ impl FleetWatcher {
             readings: readings.to_vec(),
             probed: probe.map(|probe| (probe.rollout, probe.batch)),
             look: self.spec.look,
-            ..fleet::observation(&self.spec.fleet, seen)
+            ..view
         });
     }
 
@@ -315,7 +407,7 @@ impl FleetWatcher {
 
     /// Evaluates all gates once, concurrently.
     async fn round(&mut self, probe: &GateProbe, seen: &FleetObservation) -> Vec<GateReading> {
-        let view = fleet::observation(&self.spec.fleet, seen);
+        let view = self.view(seen);
         let options = &self.observer.inner.options;
         let subjects: Vec<ProbeSubject<'_>> = probe
             .instances

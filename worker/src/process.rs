@@ -51,6 +51,7 @@ use crate::bake::steps::cache::StepCaches;
 use crate::bake::steps::run::StepContext;
 use crate::config::{TokenFileError, WorkerConfig, read_token};
 use crate::dispatch::TaskDispatcher;
+use crate::guest::{GuestClient, LeaderTickets};
 use crate::lease::LeaderContact;
 use crate::metrics_guard::MetricsGuard;
 use crate::observe::{self, FleetObserver};
@@ -346,6 +347,13 @@ async fn run_worker(
         token: token.clone(),
         clock: clock.clone(),
     });
+    let tickets = LeaderTickets::new(
+        channel.subscribe(),
+        token.clone(),
+        name.to_string(),
+        clock.clone(),
+    );
+    let guests = GuestClient::new(Arc::new(tickets), clock.clone(), &metrics);
     let bake_context = BakeContext {
         worker: name,
         store: store.clone(),
@@ -401,6 +409,7 @@ async fn run_worker(
             tasks: tasks.clone(),
         },
         providers: providers.clone(),
+        guests: guests.clone(),
         gallery,
         clock: clock.clone(),
         store: store.clone(),
@@ -421,6 +430,7 @@ async fn run_worker(
     let introduction = worker_hello(&config, build, lock.incarnation(), &providers);
     let observer = FleetObserver::new(observe::ObserverOptions {
         providers,
+        guests,
         clock: clock.clone(),
         tasks: tasks.clone(),
         metrics: metrics.clone(),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use oast_daemon::secret::Secret;
+use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_http::ProbeOptions;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::{self, AzureInstances, LocalInstances};
@@ -443,8 +444,8 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
     async fn check_proof(
         &self,
         _instance: &InstanceObservation,
-        _binding: &oast_guest_protocol::SessionBinding,
-        _proof: &oast_guest_protocol::InstanceProof,
+        _binding: &SessionBinding,
+        _proof: &InstanceProof,
     ) -> Result<(), ProviderError> {
         Err(ProviderError {
             kind: ErrorKind::Denied,

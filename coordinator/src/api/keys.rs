@@ -60,6 +60,10 @@ impl ApiService {
         }
         let command = self.secrets.rotation(asked.reason, asked.force)?;
         self.write(caller, id, command).await?;
+        if asked.force {
+            self.farm.read().await?;
+            self.secrets.reencrypt_authority(true).await?;
+        }
         self.farm_keys(caller).await
     }
 

@@ -17,6 +17,7 @@ pub(super) struct LeaderMetrics {
     expired: Counter,
     stale: Counter,
     replacements: CounterFamily,
+    pub(super) tickets: CounterFamily,
 }
 
 /// A task that is about to be leased: its band, and the time when it became ready.
@@ -51,6 +52,7 @@ impl LeaderMetrics {
     pub(super) fn new(metrics: &MetricsRegistry) -> LeaderMetrics {
         let leases = metrics.counters(Metric::LeasesTotal);
         LeaderMetrics {
+            tickets: metrics.counters(Metric::GuestTickets),
             waits: metrics.histograms(Metric::QueueWaitSeconds),
             granted: leases.with(&["granted"]),
             expired: leases.with(&["expired"]),

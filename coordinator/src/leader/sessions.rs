@@ -115,6 +115,15 @@ impl Workers for WorkerService {
         Ok(Response::new(wire::FindLayersResponse { layers }))
     }
 
+    async fn issue_ticket(
+        &self,
+        request: tonic::Request<wire::IssueTicketRequest>,
+    ) -> Result<Response<wire::IssueTicketResponse>, Status> {
+        let shown = peer_auth::worker(&self.leader.farm, &request)?;
+        let issued = self.leader.issue_ticket(shown.as_ref(), request.get_ref());
+        issued.await.map(Response::new)
+    }
+
     async fn check_metrics_token(
         &self,
         request: tonic::Request<wire::CheckMetricsTokenRequest>,
@@ -482,8 +491,13 @@ impl LeaderService {
         if !known.is_some_and(|known| view.works_for(worker.as_str(), &known.spec.team)) {
             return;
         }
-        self.reconciler().observe(id, fleet, observation);
-        self.wake.notify_one();
+        let mut reconciler = self.reconciler();
+        let last = reconciler.term_state().observation(&fleet);
+        let needs_plan = !last.is_some_and(|last| last.differs_only_in_figures(&observation));
+        reconciler.observe(id, fleet, observation);
+        if needs_plan {
+            self.wake.notify_one();
+        }
     }
 }
 

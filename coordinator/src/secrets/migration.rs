@@ -291,8 +291,11 @@ impl SecretStore {
                     self.blocking("seal-secrets", work).await
                 } else if needs_import(&view) && self.farm.read().await.is_ok() {
                     // After that read, a member that has just started decides on the current state.
-                    self.import().await
+                    let imported = self.import().await;
+                    self.prepare_authority(&self.farm.view()).await;
+                    imported
                 } else {
+                    self.prepare_authority(&view).await;
                     Ok(())
                 };
                 // A lost leader says nothing about the directory.

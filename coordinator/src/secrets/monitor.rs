@@ -83,6 +83,15 @@ impl SecretStore {
                 ));
             }
         }
+        if let Some(authority) = &view.keyring().instance_authority {
+            let key = &authority.private_key.key;
+            uses_old_key |= self.keys.has(key) && *key != preferred;
+            if !self.keys.has(key) && found.encryption_key.is_none() {
+                found.encryption_key = Some(format!(
+                    "this member lacks key {key}, which encrypted the instance authority: list its file in `old_secrets_key_files`, and run `oast operator keys reencrypt`"
+                ));
+            }
+        }
         if uses_old_key {
             found.warnings.push(
                 "the farm still uses another encryption key than this member's `secrets_key_file`: once all members have that file, run `oast operator keys reencrypt`, and keep the previous key until then".to_owned(),

@@ -223,6 +223,6 @@ impl SecretStore {
             };
             self.maintain(attach).await?;
         }
-        Ok(())
+        self.reencrypt_authority(false).await
     }
 }

@@ -217,3 +217,40 @@ async fn a_configured_key_is_imported_and_replaced_only_by_a_rotation() {
     member.farm.read().await.unwrap();
     assert_eq!(key_id(&first), id(&second));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_instance_authority_outlasts_key_changes_and_is_replaced_only_if_it_is_lost() {
+    let member = Member::start().await;
+    raise(&member, 4).await;
+    let with = |keys: &[&str]| member_with(&member, &member.folder.path().join("none"), keys);
+    let (old, both, new) = (
+        with(&[BOOTSTRAP]),
+        with(&["new", BOOTSTRAP]),
+        with(&["new"]),
+    );
+    import(&old).await.unwrap();
+    let first = old.instance_authority().await.unwrap().public();
+    assert!(new.instance_authority().await.is_err());
+
+    member
+        .lead(old.rotation(String::new(), false).unwrap())
+        .await;
+    member.farm.read().await.unwrap();
+    member.lead(both.reencryption().unwrap()).await;
+    let view = member.farm.read().await.unwrap();
+    let problem = new.findings(&view).encryption_key.unwrap();
+    assert!(problem.contains("the instance authority"), "{problem}");
+    both.reencrypt_values().await.unwrap();
+    member.farm.read().await.unwrap();
+    assert_eq!(new.instance_authority().await.unwrap().public(), first);
+
+    let lost = with(&["unrelated"]);
+    member
+        .lead(lost.rotation(String::new(), true).unwrap())
+        .await;
+    member.farm.read().await.unwrap();
+    assert!(lost.reencrypt_authority(false).await.is_err());
+    lost.reencrypt_authority(true).await.unwrap();
+    member.farm.read().await.unwrap();
+    assert_ne!(lost.instance_authority().await.unwrap().public(), first);
+}

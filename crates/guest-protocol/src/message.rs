@@ -72,7 +72,7 @@ impl GuestRequest {
                         ..
                     }),
                 ..
-            } => GuestRight::Release,
+            } => GuestRight::Exec,
             Self::Status | Self::Watch { .. } => GuestRight::Status,
             Self::Logs(_) => GuestRight::Logs,
             Self::Exec(_) => GuestRight::Exec,

@@ -18,7 +18,7 @@ use crate::resource;
 pub use figures::{
     CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
 };
-pub use guest::{GuestReport, ServiceCondition, ServiceReport};
+pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
 
 /// An image version by name and number, written `web:3`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -27,6 +27,8 @@ fn expected(service: &str, method: &str) -> Result<&'static str> {
             "oast.worker.v1.Workers",
             "Session" | "FindLayers" | "ClaimLayer" | "ReserveCall" | "CheckMetricsToken" | "Shell",
         ) => "-y-",
+        // The empty request has no key.
+        ("oast.worker.v1.Workers", "IssueTicket") => "-y-",
         // The worker is idle, and these need a lease.
         ("oast.worker.v1.Store", "FindMissing" | "Fetch" | "FetchCommit" | "Put" | "AppendLog") => {
             "-d-"

@@ -1,10 +1,14 @@
 //! Moves one instance of a batch from its observed state to the desired state.
 
+mod crashes;
+mod services;
+
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use oast_daemon::clock::timeout;
 use oast_daemon::secret::Secret;
+use oast_guest_protocol::GuestMode;
 use oast_model::fleet::{GateOutcome, GateReading, VersionRef, http_gates};
 use oast_model::names::InstanceName;
 use oast_model::resource::ProviderKind;
@@ -44,6 +48,8 @@ pub(super) struct InstanceReplacement<'w, 'a> {
     superseded: Option<u32>,
     /// The first conflict, for the error if conflicts do not end.
     conflict: OnceLock<String>,
+    /// The replacement count of a machine that runs the version with another release.
+    outdated: Option<u32>,
 }
 
 /// Why an instance did not become healthy, in one sentence.
@@ -72,6 +78,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             acted_on: None,
             superseded: None,
             conflict: OnceLock::new(),
+            outdated: None,
         }
     }
 
@@ -107,7 +114,10 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             BatchAction::Deploy(_) | BatchAction::Restart => {}
         }
         self.change().await?;
-        let healthy = self.until_healthy().await?;
+        let healthy = match self.will_have_daemon() {
+            true => self.start_services().await?,
+            false => self.until_healthy().await?,
+        };
         self.log_rejection(&healthy);
         self.gates(&healthy, readings).await?;
         if order.held {
@@ -168,8 +178,8 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .get(self.name.as_str())
                 .cloned()
                 .map(Secret::new),
-            identity: None,
             settings: None,
+            identity: self.work.identity.clone(),
         }
     }
 
@@ -200,6 +210,13 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             }
         }
         Err(self.too_many_conflicts())
+    }
+
+    /// Replaces an instance that runs the version already, because it accepts only one release.
+    async fn replace_again(&mut self) -> Result<(), InstanceFailure> {
+        self.outdated = self.latest().map(|seen| seen.replaced);
+        self.acted_on = None;
+        self.change().await
     }
 
     /// After a rejection, waits for a newer observation or gives up.
@@ -247,7 +264,10 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 )));
             }
             match self.drain(&seen).await {
-                Ok(_) => return Ok("stands by".to_owned()),
+                Ok(_) => {
+                    self.stop_services(&seen, GuestMode::Standby, true).await?;
+                    return Ok("stands by".to_owned());
+                }
                 Err(refused) => self.wait_after_refusal(refused).await?,
             }
         }
@@ -281,7 +301,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
 
     async fn delete(&self, seen: InstanceObservation) -> Result<(), ChangeRefusal> {
         let etag = match seen.phase {
-            ProvisioningPhase::Running => self.drain(&seen).await?,
+            ProvisioningPhase::Running => self.retire(&seen).await?,
             _ => seen.etag,
         };
         self.log("delete");
@@ -305,7 +325,8 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         match &self.work.image {
             Some(image) => {
                 let replaces = &self.work.batch.order.replaces;
-                let is_due = replaces.get(self.name) == Some(&seen.replaced);
+                let is_due = replaces.get(self.name) == Some(&seen.replaced)
+                    || self.outdated == Some(seen.replaced);
                 alive && seen.image.is_same_version(image) && !is_due
             }
             // Restart only stopped instances. A running one was already restarted, and restarting
@@ -338,16 +359,20 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         };
         let etag = match seen.phase {
             ProvisioningPhase::Running if self.drains_meanwhile() => {
-                self.start_drain(&seen).await?
+                let etag = self.start_drain(&seen).await?;
+                self.stop_services(&seen, GuestMode::Standby, false).await?;
+                etag
             }
-            ProvisioningPhase::Running => self.drain(&seen).await?,
+            ProvisioningPhase::Running => self.retire(&seen).await?,
             _ => seen.etag,
         };
         let (if_match, replaced) = (Some(etag.clone()), seen.replaced);
         match (&self.work.batch.order.action, &self.work.image) {
             (BatchAction::Deploy(version), Some(image)) => {
                 self.log(&format!("replace by {version}"));
-                let target = self.target("reimage", if_match);
+                // The first operation of this task may have made the outdated machine.
+                let verb = self.outdated.map(|count| format!("reimage-{count}"));
+                let target = self.target(verb.as_deref().unwrap_or("reimage"), if_match);
                 let now = self.work.call(|| provider.reimage(&target, image)).await?;
                 self.superseded = (now.replaced != replaced).then_some(replaced);
                 // A repeated operation changes nothing, and then any observation is fresh enough.
@@ -415,15 +440,35 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         Ok(etag)
     }
 
+    /// Drains the instance and stops its services, before it is replaced or deleted.
+    async fn retire(&self, seen: &InstanceObservation) -> Result<String, ChangeRefusal> {
+        let etag = self.drain(seen).await?;
+        self.stop_services(seen, GuestMode::Stopped, false).await?;
+        Ok(etag)
+    }
+
     async fn until_healthy(&self) -> Result<InstanceObservation, InstanceFailure> {
+        let is_healthy = |seen: &InstanceObservation| seen.health == ProviderHealth::Healthy;
+        let limit = self.work.batch.healthy_deadline;
+        let healthy = self.until_running(limit, is_healthy).await?;
+        healthy.ok_or_else(|| self.not_healthy(None))
+    }
+
+    /// Waits until the changed instance runs and is `ready`. Returns `None` on timeout.
+    async fn until_running(
+        &self,
+        limit: Duration,
+        ready: impl Fn(&InstanceObservation) -> bool,
+    ) -> Result<Option<InstanceObservation>, InstanceFailure> {
         let old = self.acted_on.clone().flatten();
         let young = |seen: &InstanceObservation| {
-            Some(&seen.etag) != old.as_ref() && Some(seen.replaced) != self.superseded
+            Some(&seen.etag) != old.as_ref()
+                && ![self.superseded, self.outdated].contains(&Some(seen.replaced))
         };
-        let settled = self.wait_until(self.work.batch.healthy_deadline, |seen| match seen {
+        let settled = self.wait_until(limit, |seen| match seen {
             Some(seen) if !young(seen) => false,
             Some(seen) => match seen.phase {
-                ProvisioningPhase::Running => seen.health == ProviderHealth::Healthy,
+                ProvisioningPhase::Running => ready(seen),
                 ProvisioningPhase::Stopped | ProvisioningPhase::Failed => true,
                 ProvisioningPhase::Creating => seen.rejection.is_some(),
                 ProvisioningPhase::Deleting => false,
@@ -431,22 +476,22 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             None => false,
         });
         match settled.await.flatten() {
-            Some(seen) if seen.phase == ProvisioningPhase::Running => Ok(seen),
-            Some(seen) => Err(self.incomplete(format!("it stopped: {}", seen.note))),
-            None => {
-                let limit = self.work.batch.healthy_deadline;
-                let note = self.latest().map(|seen| seen.note).unwrap_or_default();
-                let why = if note.is_empty() {
-                    String::new()
-                } else {
-                    format!(": {note}")
-                };
-                Err(InstanceFailure::Because(format!(
-                    "not healthy within {} s{why}",
-                    limit.as_secs_f32()
-                )))
+            Some(seen) if seen.phase != ProvisioningPhase::Running => {
+                Err(self.incomplete(format!("it stopped: {}", seen.note)))
             }
+            running => Ok(running),
         }
+    }
+
+    /// The failure at the health deadline, with the daemon's explanation or else the provider's.
+    fn not_healthy(&self, cause: Option<String>) -> InstanceFailure {
+        let cause = cause.or_else(|| self.latest().map(|seen| seen.note));
+        let cause = cause.filter(|cause| !cause.is_empty());
+        InstanceFailure::Because(format!(
+            "not healthy within {} s{}",
+            self.work.batch.healthy_deadline.as_secs_f32(),
+            cause.map(|cause| format!(": {cause}")).unwrap_or_default()
+        ))
     }
 
     /// Runs every HTTP gate directly against the instance. A failed gate leaves it drained.

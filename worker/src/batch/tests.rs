@@ -1,5 +1,7 @@
 //! Batches on a local cloud whose instances are servers of the test process.
 
+mod services;
+
 use futures_util::stream::BoxStream;
 use oast_artifacts::{ArtifactStore, Digest, SegmentKey};
 use oast_model::fleet::{GateOutcome, VersionRef};
@@ -37,6 +39,7 @@ impl Bench {
             fleet: fleet("127.0.0.1:0".parse().unwrap(), 80),
             executor: BatchExecutor {
                 provider: Arc::new(farm.provider.clone()),
+                guests: GuestClient::standalone(clock.clone()),
                 clock,
             },
             farm,
@@ -106,6 +109,8 @@ impl Bench {
             gates,
             healthy_deadline: Duration::from_secs(20),
             good: None,
+            daemons: Vec::new(),
+            settings: None,
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 
 use oast_daemon::clock::{Clock, timeout};
+use oast_guest_protocol::{InstanceProof, SessionBinding};
 
 use super::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceObservation, OperationTarget,
@@ -61,8 +62,10 @@ pub async fn run(
         .await?;
     suite.reimage_changes_the_image_and_counts_once().await?;
     suite.restart_is_no_replacement().await?;
+    suite.daemon_has_an_endpoint_and_needs_a_proof().await?;
     suite.absent_instance_is_not_found().await?;
-    suite.deletion_is_final_and_repeatable().await
+    suite.deletion_is_final_and_repeatable().await?;
+    suite.set_needs_no_load_balancer().await
 }
 
 struct ConformanceSuite<'a> {
@@ -237,6 +240,47 @@ impl ConformanceSuite<'_> {
         let same =
             now.is_some_and(|i| i.replaced == 1 && i.image.is_same_version(&self.setup.images[1]));
         check(RULE, same, &now)
+    }
+
+    async fn daemon_has_an_endpoint_and_needs_a_proof(&self) -> RuleVerdict {
+        const RULE: &str =
+            "a running instance has a daemon endpoint, and no made-up proof is its own";
+        let seen = self.observe(RULE).await?;
+        let Some(instance) = seen.as_ref().filter(|seen| seen.daemon.is_some()) else {
+            return check(RULE, false, &seen);
+        };
+        let binding = SessionBinding([1; 32]);
+        let signature = String::new();
+        for proof in [binding.local_proof(&[]), InstanceProof::Azure { signature }] {
+            let answer = self.provider.check_proof(instance, &binding, &proof).await;
+            let is_denied = matches!(&answer, Err(error) if error.kind == ErrorKind::Denied);
+            check(RULE, is_denied, &answer)?;
+        }
+        Ok(())
+    }
+
+    async fn set_needs_no_load_balancer(&self) -> RuleVerdict {
+        const RULE: &str =
+            "a set without `listen` has no address, and its instances serve and drain";
+        let mut setup = self.setup.clone();
+        setup.spec.name.push('q');
+        setup.spec.listen = None;
+        let (provider, setup) = (self.provider, &setup);
+        let suite = ConformanceSuite {
+            setup,
+            provider,
+            clock: self.clock,
+        };
+        let operation = suite.target("set").operation_id;
+        let set = ok(RULE, provider.ensure_set(&operation, &setup.spec).await)?;
+        check(RULE, set.address.is_none() && set.problem.is_none(), &set)?;
+        let target = suite.target("create");
+        ok(RULE, provider.create(&target, &setup.images[0]).await)?;
+        suite.serving(RULE).await?;
+        suite
+            .drain_takes_out_of_rotation_and_undrain_puts_back()
+            .await?;
+        suite.deletion_is_final_and_repeatable().await
     }
 
     async fn absent_instance_is_not_found(&self) -> RuleVerdict {

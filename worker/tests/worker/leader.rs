@@ -380,6 +380,13 @@ impl Workers for Leader {
         Err(Status::unimplemented("this leader has no users"))
     }
 
+    async fn issue_ticket(
+        &self,
+        _request: Request<wire::IssueTicketRequest>,
+    ) -> Result<Response<wire::IssueTicketResponse>, Status> {
+        Err(Status::unimplemented("this leader's images have no daemon"))
+    }
+
     async fn reserve_call(
         &self,
         _request: Request<wire::ReserveCallRequest>,

@@ -71,6 +71,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-coordinator",
         &[
+            "oast-guest-protocol",
             "oast-server",
             "oast-tls",
             "oast-replication",
@@ -85,6 +86,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-worker",
         &[
+            "oast-guest-protocol",
             "oast-http",
             "oast-server",
             "oast-tls",

@@ -19,6 +19,7 @@ use super::*;
 
 mod expiry;
 mod outdated;
+mod tickets;
 mod unhealthy;
 
 const TTL: Duration = Duration::from_secs(5);

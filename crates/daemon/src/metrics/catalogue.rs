@@ -265,6 +265,12 @@ catalogue! {
         "Age of the oldest image version that a fleet of the team should run.";
     InstanceReplacements = Counter, "oast_instance_replacements_total", ["cause"],
         "Instances replaced with a new one of the same version, by cause (unhealthy, restart).";
+    GuestTickets = Counter, "oast_guest_tickets_total", ["result"],
+        "Workers' requests for a ticket to a fleet's guest daemons, by result (issued, refused).";
+    GuestConnections = Counter, "oast_guest_connections_total", ["result"],
+        "A worker's connections to guest daemons, by result (ok, no_ticket, unreachable, unproven, refused).";
+    GuestStreams = Gauge, "oast_guest_streams", ["state"],
+        "Instances whose guest daemon a worker follows, by state (connected, disconnected).";
     GateEvaluations = Counter, "oast_gate_evaluations_total", ["result"],
         "Gate evaluations before and during a soak, by result (open, shut, unknown).";
     ImageVersions = Gauge, "oast_image_versions", ["team"],

@@ -2,8 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{InstanceFigures, InstanceState, InstanceView, ObservedFleet};
+use super::{InstanceFigures, InstanceState, InstanceView, ObservedFleet, VersionRef};
 use crate::time::Timestamp;
+use crate::units::TimeSpan;
+
+/// A version whose instances have a guest daemon.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DaemonVersion {
+    /// The version.
+    pub version: VersionRef,
+    /// The longest stop timeout of its services.
+    pub stop_timeout: TimeSpan,
+}
 
 /// The state of a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,7 +97,7 @@ pub struct GuestReport {
     pub standby: bool,
     /// Somebody has run `oast fleet exec` in it.
     pub modified: bool,
-    /// Why the daemon considers it unhealthy apart from its services' states.
+    /// Why the daemon considers it unhealthy, such as a failing `health.command`.
     pub problem: Option<String>,
     /// The services that its release selects.
     pub services: Vec<ServiceReport>,
@@ -163,8 +173,12 @@ impl InstanceView {
                 // It is resumed, not replaced.
                 (self.state, self.healthy) = (InstanceState::Running, true);
                 "its services are stopped".clone_into(&mut self.note);
-            } else if let Some(fault) = report.fault() {
-                (self.healthy, self.note) = (false, fault);
+            } else {
+                // A failing `health.command` counts through the provider's check and its thresholds.
+                self.healthy &= !report.lacks_release() && report.inactive_service().is_none();
+                if let Some(fault) = report.fault().filter(|_| !self.healthy) {
+                    self.note = fault;
+                }
             }
         }
         self.guest = Some(report);

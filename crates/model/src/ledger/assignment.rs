@@ -254,6 +254,7 @@ impl Ledger {
             image,
             gates,
             healthy_deadline: fleet.strategy.healthy_deadline,
+            daemons: self.daemons_of_batch(fleet),
             good: fleet
                 .good
                 .as_ref()

@@ -6,17 +6,17 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Ciphertext, CommandRejection, FleetRecord, Ledger};
-use crate::fleet::{ObservedFleet, VersionRef};
+use crate::fleet::{DaemonVersion, ObservedFleet, VersionRef};
 use crate::ids::LeaseToken;
 use crate::names::FleetName;
 use crate::pipeline::AppSpec;
 use crate::resource::{FleetSpec, HealthProbe};
-use crate::task::{BatchAction, TaskKind};
+use crate::task::TaskKind;
 
 /// The key that instances trust. It signs tickets and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceAuthority {
-    /// The public key in hexadecimal.
+    /// The public key in base64.
     pub public_key: String,
     /// The private key.
     pub private_key: Ciphertext,
@@ -27,10 +27,8 @@ pub struct InstanceAuthority {
 pub enum TicketPurpose {
     /// It watches the fleet, and relays logs and `oast fleet exec`.
     Watch,
-    /// It holds a batch that gives instances a release.
-    Deploy,
-    /// It holds a batch that only stops or restarts instances.
-    Control,
+    /// It holds a batch.
+    Batch,
     /// It holds a hook or a job.
     Command,
 }
@@ -45,10 +43,7 @@ impl Ledger {
     pub fn leased_fleet(&self, token: LeaseToken) -> Option<(&FleetName, TicketPurpose)> {
         let task = self.tasks.get(&self.leases.get(&token)?.task)?;
         match &task.kind {
-            TaskKind::Batch(order) if matches!(order.action, BatchAction::Deploy(_)) => {
-                Some((&order.fleet, TicketPurpose::Deploy))
-            }
-            TaskKind::Batch(order) => Some((&order.fleet, TicketPurpose::Control)),
+            TaskKind::Batch(order) => Some((&order.fleet, TicketPurpose::Batch)),
             _ => None,
         }
     }
@@ -74,27 +69,30 @@ impl Ledger {
         with_daemon.cloned().collect()
     }
 
-    /// Why a fleet's `health` or `serve` cannot work with a version.
+    /// The same versions for a batch, which must know how long their services may take to stop.
+    pub(super) fn daemons_of_batch(&self, fleet: &FleetRecord) -> Vec<DaemonVersion> {
+        let describe = |version: VersionRef| {
+            Some(DaemonVersion {
+                stop_timeout: self.app_of(&version)?.stop_timeout(),
+                version,
+            })
+        };
+        let versions = self.daemon_versions(fleet, None).into_iter();
+        versions.filter_map(describe).collect()
+    }
+
+    /// Why a fleet could never find an instance of this version healthy.
     pub(super) fn health_mismatch(
         &self,
         fleet: &FleetSpec,
         version: &VersionRef,
     ) -> Option<String> {
-        let name = &fleet.name;
-        let Some(app) = self.app_of(version).filter(|app| app.has_daemon()) else {
-            return (fleet.probe() == HealthProbe::Daemon).then(|| {
-                format!(
-                    "{version} has no `app`, so the health of fleet `{name}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`"
-                )
-            });
-        };
-        let mut serving = fleet.serve.iter().flat_map(|serve| &serve.services);
-        let unknown = serving.find(|service| !app.services.contains_key(*service))?;
-        let known: Vec<&str> = app.services.keys().map(String::as_str).collect();
-        Some(format!(
-            "`serve.services` of fleet `{name}` names `{unknown}`, which {version} does not have: choose from {}",
-            known.join(", ")
-        ))
+        (fleet.probe() == HealthProbe::Daemon && !self.has_daemon(version)).then(|| {
+            format!(
+                "{version} has no `app`, so the health of fleet `{}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`",
+                fleet.name
+            )
+        })
     }
 }
 

@@ -52,6 +52,7 @@ mod requests;
 mod revoked;
 mod rollbacks;
 mod secret_values;
+mod service_health;
 mod stages;
 mod started;
 mod status;
@@ -187,7 +188,7 @@ fn fleet(count: u32) -> resource::FleetSpec {
             reach: None,
         }],
         listen: Some("127.0.0.1:8080".parse().expect("an address")),
-        serve: Some(ServeSpec::on_port(80)),
+        serve: Some(ServeSpec { port: 80 }),
         health: HealthSpec {
             http: Some(HealthHttp {
                 port: 80,

@@ -12,7 +12,7 @@ use super::*;
 use crate::document::YamlValue;
 use crate::format::*;
 use crate::names::{ChannelName, FleetName, ImageName, RegionName, SetName, TeamName};
-use crate::pipeline::{AppSpec, RolloutGate, is_default};
+use crate::pipeline::{RolloutGate, is_default};
 use crate::units::TimeSpan;
 
 /// The maximum number of scale sets in a fleet.
@@ -358,7 +358,7 @@ fn check_worker_names(
 impl FleetSpec {
     /// The port of `serve`.
     pub fn served_port(&self) -> Option<u16> {
-        self.serve.as_ref().map(|serve| serve.port)
+        self.serve.map(|serve| serve.port)
     }
 
     /// The port that an instance's direct address leads to: the served one, or else the checked one.
@@ -381,22 +381,6 @@ impl FleetSpec {
             (None, Some(port)) if health.command.is_none() => HealthProbe::Tcp(port),
             (None, _) => HealthProbe::Daemon,
         }
-    }
-
-    /// Those of the `selected` services that keep running on a standby instance, because they answer
-    /// its port. The others might consume from a queue.
-    pub fn standby_services(&self, app: &AppSpec, selected: &[String]) -> Vec<String> {
-        const WEB: &str = "web";
-        let Some(serve) = &self.serve else {
-            return Vec::new();
-        };
-        let has_web = selected.iter().any(|name| name == WEB);
-        let is_unit = |name: &String| app.services.get(name).is_some_and(|one| one.unit.is_some());
-        let answers = |name: &&String| match serve.services.is_empty() {
-            true => !has_web || name.as_str() == WEB || is_unit(name),
-            false => serve.services.contains(name),
-        };
-        selected.iter().filter(answers).cloned().collect()
     }
 
     /// The value of `azure.logs`.

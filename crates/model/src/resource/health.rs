@@ -20,32 +20,12 @@ const DEFAULT_UNHEALTHY_AFTER: u32 = 3;
 const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of answers", 1, 100);
 
 /// The service that an instance provides.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(what = "`serve`")]
 pub struct ServeSpec {
     /// Instance port to which the load balancer forwards traffic.
     #[key(PORT)]
     pub port: u16,
-    /// Services of `app` that answer on the port. Only they run on a standby instance. Default:
-    /// `web` and the hand-written units if the fleet runs `web`, otherwise all services.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(FixedText(read_service_name)))]
-    #[since(Feature::ServiceHealth)]
-    pub services: Vec<String>,
-}
-
-impl ServeSpec {
-    /// Serves this port, with the default services.
-    pub const fn on_port(port: u16) -> ServeSpec {
-        ServeSpec {
-            port,
-            services: Vec::new(),
-        }
-    }
-}
-
-fn read_service_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    reader.fixed(node, "a service's name").map(str::to_owned)
 }
 
 /// The health check of a fleet.

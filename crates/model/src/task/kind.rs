@@ -362,6 +362,9 @@ pub enum WorkOrder {
         /// instances that an autoscaler requests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         good: Option<DeployImage>,
+        /// The versions with a guest daemon that the fleet runs or moves between.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        daemons: Vec<crate::fleet::DaemonVersion>,
     },
     /// Delete a version's copies from the gallery.
     Unpublish {

@@ -176,7 +176,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             })
             .into(),
         listen: Some(([127, 0, 0, 1], 8000 + number as u16).into()),
-        serve: Some(ServeSpec::on_port(80)),
+        serve: Some(ServeSpec { port: 80 }),
         health: HealthSpec {
             http: Some(HealthHttp {
                 port: 80,

@@ -140,9 +140,12 @@ impl Town<'_> {
             gates: Vec::new(),
             healthy_deadline: Duration::from_secs(600),
             good: None,
+            daemons: Vec::new(),
+            settings: None,
         };
         let executor = BatchExecutor {
             provider: Arc::new(self.parts.fleets.clone()),
+            guests: oast_worker::guest::GuestClient::standalone(Arc::new(self.clock.clone())),
             clock: Arc::new(self.clock.clone()),
         };
         let running = async {

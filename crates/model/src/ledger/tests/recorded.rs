@@ -544,6 +544,7 @@ fn everything() -> World {
     let stored = secret_values::store("k", "ciphertext", Some("main"));
     request(&mut world, "encrypted", stored);
     world.farm(secret_values::withdraw());
+    world.farm(service_health::authority("one", None));
     users::sign_in(&mut world, "ann@example.com", "17").expect("a free name");
     let release = Command::ReleaseUser {
         name: "ann@example.com".into(),

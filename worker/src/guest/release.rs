@@ -1,0 +1,87 @@
+//! Builds the release that a daemon receives from an order and the secrets of its lease.
+
+use std::collections::BTreeMap;
+
+use oast_guest_protocol::{
+    GuestCheck, GuestFile, GuestMetricsEndpoint, GuestProbes, GuestRelease, GuestReleaseId,
+    GuestVariable, app,
+};
+use oast_model::release::ReleaseSettings;
+use oast_model::resource::FleetSpec;
+use oast_model::units::TimeSpan;
+
+/// The name under which a daemon reports this release.
+pub fn release_id(settings: &ReleaseSettings) -> GuestReleaseId {
+    GuestReleaseId {
+        fleet: settings.fleet.to_string(),
+        version: settings.release.version.to_string(),
+        commit: settings.commit.clone().unwrap_or_default(),
+        revision: settings.release.revision.0,
+    }
+}
+
+/// A release with its values and selected services, but without a fleet's ports and checks.
+///
+/// # Errors
+/// The lease came without the value of a secret.
+pub fn release_message(
+    settings: &ReleaseSettings,
+    secrets: &BTreeMap<String, String>,
+) -> Result<GuestRelease, String> {
+    let resolved = settings.resolve(secrets).map_err(|err| err.to_string())?;
+    let variables = resolved.env.iter().map(|(name, value)| GuestVariable {
+        name: name.clone(),
+        value: value.clone(),
+        secret: resolved.secret_env.contains(name),
+    });
+    let files = resolved.files.iter().map(|(name, content)| GuestFile {
+        name: name.clone(),
+        content: content.as_bytes().into(),
+        secret: resolved.secret_files.contains(name),
+    });
+    Ok(GuestRelease {
+        id: release_id(settings),
+        variables: variables.collect(),
+        files: files.collect(),
+        services: Some(settings.services.clone()),
+        ..GuestRelease::default()
+    })
+}
+
+/// Adds what an instance needs as a member of its fleet.
+pub fn for_fleet(release: GuestRelease, fleet: &FleetSpec) -> GuestRelease {
+    let GuestProbes { check, metrics } = fleet_probes(fleet);
+    let checked = fleet.health.tcp.map(|tcp| tcp.port);
+    let mut ports: Vec<u16> = fleet.instance_port().into_iter().chain(checked).collect();
+    ports.dedup();
+    // A queue worker's health port must not keep it consuming on a standby instance.
+    if fleet.serve.is_none() {
+        ports.clear();
+    }
+    GuestRelease {
+        check,
+        metrics,
+        ports,
+        ..release
+    }
+}
+
+/// What the daemon measures itself. Ports are checked by the provider.
+pub fn fleet_probes(fleet: &FleetSpec) -> GuestProbes {
+    let health = &fleet.health;
+    let millis = |span: TimeSpan| u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX);
+    GuestProbes {
+        check: health.command.as_ref().map(|line| GuestCheck::Command {
+            argv: app::shell(line),
+            interval_ms: millis(health.interval),
+            timeout_ms: millis(health.timeout),
+        }),
+        metrics: fleet.metrics.as_ref().map(|metrics| GuestMetricsEndpoint {
+            port: metrics.port,
+            path: metrics.path.clone(),
+            host: metrics.host.clone(),
+            requests: metrics.requests.clone(),
+            errors: metrics.errors.clone(),
+        }),
+    }
+}

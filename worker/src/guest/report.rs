@@ -1,0 +1,126 @@
+//! Converts a daemon's status to the model's report.
+//!
+//! An application can take over its instance, so every text and list is cut to a limit here.
+
+use oast_guest_protocol::{
+    GuestExit, GuestMode, GuestService, GuestServiceState, GuestStatus, ProcessEnd,
+};
+use oast_model::fleet::{
+    GuestReport, InstanceFigures, RequestCounts, ServiceCondition, ServiceReport,
+};
+use oast_model::time::Timestamp;
+
+/// The most services in a report.
+const SERVICES_MAX: usize = 64;
+/// The most characters of a name.
+const NAME_MAX: usize = 64;
+/// The most characters of a line.
+const LINE_MAX: usize = 300;
+/// The shortest time over which the current CPU usage is computed.
+const CPU_WINDOW_MS: u64 = 400;
+
+/// Converts a status that arrived at `now`. `previous` is the last report of the same connection.
+pub fn guest_report(
+    status: &GuestStatus,
+    previous: Option<&GuestReport>,
+    now: Timestamp,
+) -> GuestReport {
+    let services = status.services.iter().take(SERVICES_MAX);
+    let figures = status.release.as_ref().map(|_| figures(status));
+    let is_at_fault = !status.healthy && status.mode != GuestMode::Stopped;
+    let problem = status.problem.as_deref().filter(|_| is_at_fault);
+    GuestReport {
+        unreachable: None,
+        revision: status.release.as_ref().map(|release| release.revision),
+        standby: status.mode != GuestMode::Serving,
+        modified: status.modified,
+        problem: problem.map(one_line),
+        services: services.map(|one| service(one, previous, now)).collect(),
+        cpu_millicores: previous.and_then(|previous| cpu_now(previous, figures.as_ref()?)),
+        figures,
+    }
+}
+
+/// Cuts text from an instance to one printable line.
+pub fn one_line(text: &str) -> String {
+    printable(text, LINE_MAX)
+}
+
+fn printable(text: &str, limit: usize) -> String {
+    let plain = |one: char| if one.is_control() { ' ' } else { one };
+    text.trim().chars().take(limit).map(plain).collect()
+}
+
+fn service(
+    now_seen: &GuestService,
+    previous: Option<&GuestReport>,
+    now: Timestamp,
+) -> ServiceReport {
+    let name = printable(&now_seen.name, NAME_MAX);
+    let mut earlier = previous.into_iter().flat_map(|report| &report.services);
+    let exit = now_seen.last_exit.as_ref();
+    // An instance's clock may be wrong, so it dates only the exits before this connection.
+    let restarted_at = match earlier.find(|earlier| earlier.name == name) {
+        Some(earlier) if earlier.restarts == now_seen.restarts => earlier.restarted_at,
+        Some(_) => Some(now),
+        None => exit.map(|exit| Timestamp::from_millis(exit.at_micros / 1000).min(now)),
+    };
+    let line = exit.and_then(|exit| exit.cause.as_ref().or_else(|| exit.lines.last()));
+    ServiceReport {
+        name,
+        state: match now_seen.state {
+            GuestServiceState::Starting => ServiceCondition::Starting,
+            GuestServiceState::Active => ServiceCondition::Active,
+            GuestServiceState::Restarting => ServiceCondition::Restarting,
+            GuestServiceState::Failed => ServiceCondition::Failed,
+            GuestServiceState::Stopping => ServiceCondition::Stopping,
+            GuestServiceState::Stopped => ServiceCondition::Stopped,
+        },
+        restarts: now_seen.restarts,
+        oom_kills: now_seen.oom_kills,
+        last_exit: exit.map(describe_exit),
+        last_error: line.map(|line| one_line(line)),
+        restarted_at,
+    }
+}
+
+fn describe_exit(exit: &GuestExit) -> String {
+    match exit.end {
+        _ if exit.result == "oom-kill" => "out of memory".to_owned(),
+        Some(ProcessEnd::Code(code)) => format!("exit code {code}"),
+        Some(ProcessEnd::Signal(signal)) => format!("signal {signal}"),
+        None => format!("not started: {}", printable(&exit.result, NAME_MAX)),
+    }
+}
+
+fn figures(status: &GuestStatus) -> InstanceFigures {
+    let sum = |figure: fn(&GuestService) -> u64| {
+        let all = status.services.iter().map(figure);
+        all.fold(0, u64::saturating_add)
+    };
+    InstanceFigures {
+        uptime_ms: status.uptime_ms,
+        cpu_ms: sum(|one| one.cpu_micros) / 1000,
+        millicores: status.cpus.saturating_mul(1000),
+        memory_bytes: sum(|one| one.memory_bytes),
+        memory_limit_bytes: status.memory_total_bytes,
+        restarts: sum(|one| one.restarts.into()),
+        oom_kills: sum(|one| one.oom_kills.into()),
+        error_lines: sum(|one| one.error_lines),
+        requests: status.counters.map(|counters| RequestCounts {
+            total: counters.requests,
+            errors: counters.errors,
+        }),
+        scrape_error: status.counters_problem.as_deref().map(one_line),
+    }
+}
+
+fn cpu_now(previous: &GuestReport, now: &InstanceFigures) -> Option<u32> {
+    let before = previous.figures.as_ref()?;
+    let passed = now.uptime_ms.checked_sub(before.uptime_ms)?;
+    if passed < CPU_WINDOW_MS {
+        return previous.cpu_millicores;
+    }
+    let used = now.cpu_ms.checked_sub(before.cpu_ms)?;
+    u32::try_from(used.saturating_mul(1000) / passed).ok()
+}
