@@ -293,7 +293,9 @@ async fn release(
         ),
         ReleaseArgument::Image => (
             "Image",
-            format!("Delete every version of image {name} and free its name?"),
+            format!(
+                "Delete every version of image {name}, also from the Azure gallery, and free its name?"
+            ),
         ),
         ReleaseArgument::Fleet => (
             "DeletedFleet",
