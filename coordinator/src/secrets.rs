@@ -5,6 +5,7 @@
 //! `migration` imports once the version rises. See docs/decisions/0062.
 
 mod authority;
+mod fleet;
 mod folder;
 mod migration;
 pub mod monitor;
@@ -143,6 +144,9 @@ pub enum SecretError {
     /// The value is not text, and workers accept only text.
     #[error("secret `{0}` is no text, which a task cannot be given")]
     NotText(SecretName),
+    /// A fleet's secret cannot be put into a variable.
+    #[error("a fleet's secret is UTF-8 text without NUL characters: encode other data in base64")]
+    NotSetting,
     /// The ledger did not accept a change.
     #[error(transparent)]
     Ledger(#[from] WriteError),
@@ -439,6 +443,7 @@ impl SecretStore {
                 Err(err) => unread.push(err),
             }
         }
+        unread.extend(self.fill_release(view, assignment));
         unread
     }
 
@@ -460,6 +465,22 @@ impl SecretStore {
 /// What the authentication tag of a team's secret covers in the ledger.
 fn place(team: &TeamName, name: &SecretName) -> String {
     format!("team {team} secret {name}")
+}
+
+/// The same for any secret, so that no fleet can be given the ciphertext of another.
+fn scoped_place(scope: &SecretScope, name: &SecretName) -> String {
+    match scope {
+        SecretScope::Team(team) => place(team, name),
+        SecretScope::Fleet(team, fleet) => format!("team {team} fleet {fleet} secret {name}"),
+    }
+}
+
+/// Names a secret in messages to the farm's operators.
+fn describe(id: &SecretVersionId) -> String {
+    match &id.scope {
+        SecretScope::Team(team) => format!("secret {team}/{}", id.name),
+        scope => format!("version {} of {}", id.version, scope.describe(&id.name)),
+    }
 }
 
 /// The audit record for delivering a secret to a worker.

@@ -240,7 +240,9 @@ pub fn rejected(rejected: &CommandRejection) -> Status {
         CommandRejection::StaleToken { .. } => (Code::FailedPrecondition, "STALE_TOKEN"),
         CommandRejection::WrongState(_) => (Code::FailedPrecondition, "WRONG_STATE"),
         CommandRejection::Moved { .. } => (Code::Aborted, "MOVED"),
-        CommandRejection::Forbidden(_) => (Code::FailedPrecondition, "FORBIDDEN"),
+        CommandRejection::Forbidden(_) | CommandRejection::Settings(_) => {
+            (Code::FailedPrecondition, "FORBIDDEN")
+        }
         CommandRejection::Policy(_) => (Code::PermissionDenied, "POLICY"),
         CommandRejection::Exhausted(_) => (Code::ResourceExhausted, "EXHAUSTED"),
         CommandRejection::Reused(_) => (Code::FailedPrecondition, "REQUEST_ID_REUSED"),
@@ -310,7 +312,7 @@ impl From<ArchiveError> for Status {
 impl From<SecretError> for Status {
     fn from(err: SecretError) -> Status {
         match err {
-            SecretError::Size(_) => invalid("value", err.to_string()),
+            SecretError::Size(_) | SecretError::NotSetting => invalid("value", err.to_string()),
             SecretError::Ledger(err) => err.into(),
             SecretError::Unavailable(fault) => fault.into(),
             SecretError::NoEncryptionKey(_)

@@ -128,7 +128,8 @@ impl ApiService {
             status::error(Code::Unavailable, "NOT_OBSERVED", message)
         })?;
         let now = self.farm.clock().wall();
-        let mut request = fleet.manual_request(version.clone(), &caller.principal.name);
+        let (by, is_rollback) = (&caller.principal.name, asked.version.is_empty());
+        let mut request = view.user_request(fleet, version.clone(), by, is_rollback, false);
         if asked.override_policy {
             caller.may(AccessVerb::Override, team)?;
             request.overridden = Some(OperatorStamp {
@@ -138,8 +139,10 @@ impl ApiService {
             });
         }
         let preview = fleet.previewing(&request);
-        let back = fleet.ran_well(&version, now);
-        let plan = forecast(&preview, &seen, &version, back).map_err(|why| {
+        let chosen = view.choose_settings(fleet, &request);
+        let settings = chosen.map(|chosen| chosen.summary).unwrap_or_default();
+        let back = fleet.is_way_back(&version, &settings, now);
+        let plan = forecast(&preview, &seen, &settings.to.of(&version), back).map_err(|why| {
             let message = format!("this rollout could not come to its end: {why}");
             status::error(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
@@ -251,8 +254,11 @@ fn plan_to_proto(
     v1::RolloutPlan {
         id: id.map(|id| id.to_string()).unwrap_or_default(),
         fleet: plan.fleet.to_string(),
-        from: plan.from.map(|from| from.to_string()).unwrap_or_default(),
-        to: plan.to.to_string(),
+        from: plan
+            .from
+            .map(|from| from.version.to_string())
+            .unwrap_or_default(),
+        to: plan.to.version.to_string(),
         batches: plan
             .batches
             .iter()

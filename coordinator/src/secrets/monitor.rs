@@ -11,12 +11,12 @@ use std::time::Duration;
 use oast_daemon::health::ComponentHealth;
 use oast_daemon::metrics::{Metric, MetricsRegistry};
 use oast_model::feature::Feature;
-use oast_model::ledger::{Ledger, SecretScope};
+use oast_model::ledger::Ledger;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::migration::needs_import;
-use super::{SecretError, SecretStore};
+use super::{SecretError, SecretStore, describe};
 use crate::operations::space::best_successor;
 
 /// Interval between checks.
@@ -76,9 +76,9 @@ impl SecretStore {
             if self.keys.has(&value.key) {
                 uses_old_key |= value.key != preferred;
             } else if found.encryption_key.is_none() {
-                let (SecretScope::Team(team), name) = (&id.scope, &id.name);
+                let secret = describe(id);
                 found.encryption_key = Some(format!(
-                    "this member lacks key {}, which encrypted secret {team}/{name}: list its file in `old_secrets_key_files`, or set the secret again",
+                    "this member lacks key {}, which encrypted {secret}: list its file in `old_secrets_key_files`, or set the secret again",
                     value.key
                 ));
             }

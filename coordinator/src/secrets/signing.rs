@@ -10,11 +10,11 @@ use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::chain;
 use oast_model::feature::Feature;
 use oast_model::ledger::{
-    Ciphertext, Command, KeyChangeCause, Ledger, SecretScope, SecretUpkeep, SigningKeyChange,
+    Ciphertext, Command, KeyChangeCause, Ledger, SecretUpkeep, SigningKeyChange,
 };
 use tracing::info;
 
-use super::{SecretError, SecretStore, folder, place};
+use super::{SecretError, SecretStore, folder, scoped_place};
 use crate::provenance::SigningKeySource;
 
 /// What the authentication tag of the signing key covers.
@@ -212,13 +212,14 @@ impl SecretStore {
         let all = view.secret_values().iter();
         let outdated: Vec<_> = all.filter(|(_, value)| Some(&value.key) != key).collect();
         for (id, value) in outdated {
-            let SecretScope::Team(team) = &id.scope;
-            let Ok(plain) = self.decrypt(team, &id.name, value) else {
+            let Ok(plain) = self.open(id, value) else {
                 continue;
             };
             let attach = SecretUpkeep::Attach {
                 id: id.clone(),
-                value: self.encrypt(&place(team, &id.name), plain.expose()).await?,
+                value: self
+                    .encrypt(&scoped_place(&id.scope, &id.name), plain.expose())
+                    .await?,
                 replace: true,
             };
             self.maintain(attach).await?;

@@ -290,6 +290,7 @@ impl VaultSync {
         let origin = VaultOrigin {
             vault: self.vault.host.clone(),
             expires_at: entry.expires_at,
+            reference: None,
         };
         let follow = || SecretUpkeep::Follow {
             team: team.clone(),

@@ -219,6 +219,8 @@ features! {
         FastCopies = "fast-copies",
         /// The farm has an id, with which workers tag its Azure resources.
         FarmIdentity = "farm-identity",
+        /// A fleet has settings and secrets, and rollouts move between releases.
+        Releases = "releases",
         /// A pipeline declares its services and commands, and its images have the guest daemon.
         AppServices = "app-services",
         /// A local fleet has outbound connections and a memory limit.

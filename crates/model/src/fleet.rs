@@ -3,6 +3,7 @@
 mod figures;
 mod guest;
 pub(crate) mod instances;
+mod release;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -19,6 +20,7 @@ pub use figures::{
     CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
 };
 pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
+pub use release::{ParseReleaseError, ReleaseRef, SettingsRevision};
 
 /// An image version by name and number, written `web:3`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -318,10 +320,16 @@ pub struct GateProbe {
     pub instances: Vec<InstanceName>,
     /// The policy's gates, in order.
     pub gates: Vec<RolloutGate>,
-    /// The version that those instances run. Instances on other versions are the baseline of a
-    /// comparison.
+    /// The version that those instances run. Instances of other releases are the baseline of a
+    /// comparison; see [`GateProbe::is_new`].
     #[serde(default)]
     pub version: Option<VersionRef>,
+    /// The settings revision that they have.
+    #[serde(default, skip_serializing_if = "SettingsRevision::is_none")]
+    pub revision: SettingsRevision,
+    /// If the rollout changes only settings, all instances that have received them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub updated: Vec<InstanceName>,
 }
 
 impl GateProbe {

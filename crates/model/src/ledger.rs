@@ -27,6 +27,7 @@ mod drained;
 mod dry_run;
 mod expiry;
 mod fault;
+mod fleet_secrets;
 mod history;
 mod image;
 mod index;
@@ -41,6 +42,7 @@ mod policy;
 mod pool;
 mod reference;
 mod release;
+mod release_choice;
 mod removed;
 mod replacement;
 mod replica;
@@ -50,6 +52,7 @@ mod reserved;
 mod resources;
 mod retire;
 mod retry;
+mod revisions;
 mod revoke;
 mod revoke_version;
 mod rollback;
@@ -88,6 +91,7 @@ pub use command::{
 pub use dependency::FailedPush;
 pub use expiry::{EXPIRE_MAX, KeepReason, KeepRule, RunningVersions};
 pub use fault::BatchFault;
+pub use fleet_secrets::FleetSecret;
 pub use history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
 pub(crate) use image::baking_worker;
 pub use image::{BranchSource, ImageRecord, ImageVersion, VersionPublication, VersionSource};
@@ -108,11 +112,15 @@ pub use policy::{FleetTrackRecord, PolicyUse, PolicyVerdict, PolicyWait};
 pub use pool::PoolOvertime;
 pub use reference::{BaseState, CronState, DeletedBranch, RefLookup, RefState};
 pub use release::RetainedKind;
+pub use release_choice::{SettingsChoice, SettingsIntent};
 pub use replacement::FailedReplacement;
 pub use replica::{ReplicaState, ReplicaWait};
 pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
 pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
 pub use retry::{RetryProblem, RetryRun, RetrySource};
+pub use revisions::{
+    BlockedRevision, FleetReleases, PinnedSecret, RevisionRecord, RolloutSettings,
+};
 pub use revoke::Revocation;
 pub use rollout::{
     BatchKind, BatchPhase, Rollout, RolloutBatch, RolloutPhase, RolloutRecord, RolloutRequest,
@@ -145,6 +153,7 @@ use crate::names::{
     FleetName, ImageName, PipelineName, RepositoryName, SecretName, TeamName, WorkerName,
 };
 use crate::principal::{AccessVerb, Principal, authorize};
+use crate::release::SettingsRevision;
 use crate::table::{RecordChange, RecordTable, StateDigest};
 use crate::task::Task;
 use crate::time::Timestamp;
@@ -219,6 +228,8 @@ pub struct Ledger {
     pub(crate) crons: RecordTable<(TeamName, PipelineName), CronState>,
     /// Fleets by name.
     pub(crate) fleets: RecordTable<FleetName, FleetRecord>,
+    /// The content of the fleets' settings revisions.
+    revisions: RecordTable<(FleetName, SettingsRevision), RevisionRecord>,
     /// The metadata of secrets, by team and name.
     pub(crate) secrets: RecordTable<(TeamName, SecretName), SecretRecord>,
     /// Their encrypted values.
@@ -344,7 +355,7 @@ macro_rules! each_table {
         each_table!(@ $ledger, $table => $body;
             farm tokens teams repositories refs crons fleets secrets runs tasks
             leases workers layers images versions rollouts requests finished joins revoked removed reserved drained
-            hosted shells image_claims secret_values deleted_secrets keyring vaults users deleted_teams)
+            hosted shells image_claims secret_values deleted_secrets keyring vaults users deleted_teams revisions)
     };
     (@ $ledger:expr, $table:ident => $body:expr; $($name:ident)*) => {{
         $({
@@ -398,6 +409,7 @@ impl Ledger {
             vaults: RecordTable::new(29),
             users: RecordTable::new(30),
             deleted_teams: RecordTable::new(31),
+            revisions: RecordTable::new(32),
             index: TaskIndex::default(),
             known: derived::DerivedIndexes::default(),
             digest: StateDigest::default(),
@@ -605,6 +617,7 @@ impl Ledger {
             .chain(self.vaults.records())
             .chain(self.users.records())
             .chain(self.deleted_teams.records())
+            .chain(self.revisions.records())
     }
 }
 

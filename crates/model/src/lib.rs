@@ -38,6 +38,7 @@ pub mod pipeline;
 pub mod principal;
 pub mod priority;
 pub mod reason;
+pub mod release;
 pub mod resource;
 pub mod retention;
 pub mod rollout;

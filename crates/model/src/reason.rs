@@ -11,8 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::admission::PolicyObjection;
 use crate::feature::FeatureSet;
-use crate::ids::RunId;
+use crate::ids::{RolloutId, RunId};
 use crate::names::{FleetName, ImageName};
+use crate::release::SettingsProblem;
 
 /// A reason as the ledger stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -51,6 +52,16 @@ pub enum ReasonCode {
     },
     /// A fleet's policy replaced the pipeline's strategy or failure action.
     PolicyReplacesSettings,
+    /// A fleet's settings do not fit the version.
+    UnfitSettings {
+        /// The cause.
+        problem: Box<SettingsProblem>,
+    },
+    /// A rollout leaves out the fleet's newest settings or secrets, because they have failed.
+    LastGoodSettings {
+        /// The rollout in which they failed.
+        rollout: RolloutId,
+    },
     /// A fleet was skipped, because one before it failed.
     EarlierFleetFailed {
         /// The fleet that failed.
@@ -108,6 +119,8 @@ impl EndReason {
             EndReason::Code(ReasonCode::InputNotBuilt { .. }) => "input_not_built",
             EndReason::Code(ReasonCode::ExcludedByPolicy { .. }) => "excluded_by_policy",
             EndReason::Code(ReasonCode::PolicyReplacesSettings) => "policy_replaces_settings",
+            EndReason::Code(ReasonCode::UnfitSettings { .. }) => "unfit_settings",
+            EndReason::Code(ReasonCode::LastGoodSettings { .. }) => "last_good_settings",
             EndReason::Code(ReasonCode::EarlierFleetFailed { .. }) => "earlier_fleet_failed",
             EndReason::Code(ReasonCode::FleetsIncomplete { cause, .. }) => cause.stable_text(),
         }
@@ -137,6 +150,11 @@ impl fmt::Display for EndReason {
             EndReason::Code(ReasonCode::PolicyReplacesSettings) => {
                 f.write_str("the fleet's policy replaces the pipeline's `strategy` and `onFailure`")
             }
+            EndReason::Code(ReasonCode::UnfitSettings { problem }) => write!(f, "{problem}"),
+            EndReason::Code(ReasonCode::LastGoodSettings { rollout }) => write!(
+                f,
+                "uses the last good settings, because the newer ones were rolled back in {rollout}"
+            ),
             EndReason::Code(ReasonCode::EarlierFleetFailed { fleet }) => {
                 write!(f, "fleet `{fleet}` failed before it")
             }

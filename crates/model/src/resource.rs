@@ -19,6 +19,7 @@ mod local;
 mod policy;
 mod remote;
 mod repository;
+mod settings;
 mod team;
 
 pub use azure::*;
@@ -31,4 +32,5 @@ pub use local::LocalInstances;
 pub use policy::*;
 pub use remote::{LfsLogin, RemoteAccess};
 pub use repository::*;
+pub use settings::{FleetSettings, SettingValue};
 pub use team::*;

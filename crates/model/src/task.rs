@@ -17,6 +17,7 @@ use crate::ids::{LeaseToken, RolloutId, RunId, TaskId};
 use crate::names::{ChannelName, FleetName, InstanceName, SecretName, TeamName, WorkerName};
 use crate::pipeline::{BakeSpec, Pipeline, SecretRef, StartConditions};
 use crate::reason::EndReason;
+use crate::release::{ReleaseRef, SettingsRevision};
 use crate::shared::SharedValue;
 use crate::time::Timestamp;
 use crate::trace::TraceSpan;
@@ -102,9 +103,20 @@ pub struct BatchOrder {
     /// earlier replacements. Another number shows that an earlier attempt has replaced it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub replaces: BTreeMap<InstanceName, u32>,
+    /// The settings that a deployment delivers.
+    #[serde(default, skip_serializing_if = "SettingsRevision::is_none")]
+    pub revision: SettingsRevision,
 }
 
 impl BatchOrder {
+    /// The release that it deploys, if it deploys one.
+    pub fn release(&self) -> Option<ReleaseRef> {
+        match &self.action {
+            BatchAction::Deploy(version) => Some(self.revision.of(version)),
+            BatchAction::Restart | BatchAction::Hold | BatchAction::Remove => None,
+        }
+    }
+
     /// Whether it deletes the fleet's scale sets with all their instances. That is a removal that
     /// names no instance, which a worker of an earlier version reports as done.
     pub fn is_teardown(&self) -> bool {

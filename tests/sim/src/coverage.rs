@@ -260,6 +260,8 @@ const COMMANDS: &[&str] = &[
     "RecordStore",
     "ExpireVersions",
     "RecordGallery",
+    "ApplyHeld",
+    "DeleteFleetSecret",
 ];
 
 /// The name of a kind of command.

@@ -93,6 +93,7 @@ impl Bench {
                 batch: Some(0),
                 held: false,
                 replaces: Default::default(),
+                revision: Default::default(),
             },
             fleet: self.fleet.clone(),
             image: version.map(|version| DeployImage {

@@ -134,7 +134,7 @@ impl BatchLogs<'_> {
         })
     }
 
-    /// The batch's instances, and the running ones of other versions.
+    /// The batch's instances, and the running ones of other releases.
     fn sides(&self, rows: &BTreeMap<String, LogCounts>) -> (Side<'_>, Side<'_>) {
         let counts = |one: &InstanceView| rows.get(one.logs.resource.as_ref()?).copied();
         let mut unseen: BTreeSet<_> = self.probe.instances.iter().collect();
@@ -142,7 +142,7 @@ impl BatchLogs<'_> {
         for one in &self.seen.instances {
             if unseen.remove(&one.name) {
                 new.push((one.name.as_str(), counts(one)));
-            } else if one.version != self.probe.version && one.state == InstanceState::Running {
+            } else if !self.probe.is_new(one) && one.state == InstanceState::Running {
                 old.push((one.name.as_str(), counts(one)));
             }
         }
@@ -252,6 +252,8 @@ mod tests {
                 floor: None,
             })],
             version: "web:2".parse().ok(),
+            revision: Default::default(),
+            updated: Vec::new(),
         };
         (
             probe,

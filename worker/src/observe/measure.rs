@@ -66,7 +66,7 @@ impl<'a> GateQuery<'a> {
         let select = |new: bool| {
             let side = seen.instances.iter().filter(|seen| match new {
                 true => probe.instances.contains(&seen.name),
-                false => seen.version != probe.version,
+                false => !probe.is_new(seen),
             });
             InstanceSelection::of(fleet, side)
         };
@@ -377,6 +377,8 @@ mod tests {
             instances: vec!["a-0".parse().unwrap()],
             gates: Vec::new(),
             version: Some("web:3".parse().unwrap()),
+            revision: Default::default(),
+            updated: Vec::new(),
         };
         let told = webhook_payload("web-prod", &probe);
         let said = ["fleet", "version"].map(|key| told[key].as_str());

@@ -420,6 +420,7 @@ fn nothing_is_planned_with_a_look_from_before_the_end_of_the_last_change() {
         on_failure: OnFailure::default(),
         requested_by: "ann".into(),
         overridden: None,
+        settings: Default::default(),
     });
     farm.load(&record);
     let acts = farm.turn();
@@ -448,6 +449,7 @@ fn a_provider_outage_does_not_count_against_the_progress_deadline() {
         on_failure: OnFailure::default(),
         requested_by: "ann".into(),
         overridden: None,
+        settings: Default::default(),
     });
     farm.load(&record);
     let mut turn = |hours: u64, error: Option<&str>| {

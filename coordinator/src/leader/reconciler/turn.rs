@@ -435,7 +435,15 @@ fn probe(view: &Ledger, fleet: &FleetRecord) -> Option<GateProbe> {
         rollout: rollout.id,
         batch: u32::try_from(place).ok()?,
         instances: rollout.evaluated_instances(place).to_vec(),
-        gates,
         version: Some(batch.version.clone()),
+        revision: match batch.kind {
+            BatchKind::Rollback => rollout.settings.from,
+            _ => rollout.settings.to,
+        },
+        updated: match gates.is_empty() {
+            true => Vec::new(),
+            false => fleet.updated_instances(rollout),
+        },
+        gates,
     })
 }

@@ -243,9 +243,7 @@ impl Ledger {
             .active
             .and_then(|id| self.rollouts.get(&id))
             .filter(|rollout| !rollout.back && rollout.phase != RolloutPhase::RollingBack)
-            .filter(|rollout| {
-                matches!(&order.action, BatchAction::Deploy(version) if *version == rollout.to)
-            })
+            .filter(|rollout| order.release() == Some(rollout.new_release()))
             .map(|rollout| rollout.gates.clone())
             .unwrap_or_default();
         Some(WorkOrder::Batch {
@@ -255,6 +253,10 @@ impl Ledger {
             gates,
             healthy_deadline: fleet.strategy.healthy_deadline,
             daemons: self.daemons_of_batch(fleet),
+            settings: order
+                .release()
+                .and_then(|release| self.release_settings(&order.fleet, &release))
+                .map(Box::new),
             good: fleet
                 .good
                 .as_ref()

@@ -136,10 +136,12 @@ impl Ledger {
     /// What a command changes in a fleet's rollout policy.
     fn policy_change(&self, command: &Command) -> Option<String> {
         let (name, after) = match command {
-            Command::ApplyResource { resource, .. } => match &**resource {
-                Resource::Fleet(fleet) => (fleet.name.as_str(), fleet.rollout.as_deref()),
-                Resource::Repository(_) | Resource::Team(_) => return None,
-            },
+            Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
+                match &**resource {
+                    Resource::Fleet(fleet) => (fleet.name.as_str(), fleet.rollout.as_deref()),
+                    Resource::Repository(_) | Resource::Team(_) => return None,
+                }
+            }
             Command::DeleteResource {
                 kind: ResourceKind::Fleet,
                 name,
@@ -157,7 +159,19 @@ impl Ledger {
     }
 
     /// Appends a change to the audit log.
-    pub(super) fn audit(&mut self, cx: &ApplyContext, record: AuditRecord, answer: &CommandReply) {
+    pub(super) fn audit(
+        &mut self,
+        cx: &ApplyContext,
+        mut record: AuditRecord,
+        answer: &CommandReply,
+    ) {
+        let started = self.rollouts.get(&RolloutId(cx.seq));
+        if let Some(rollout) = started.filter(|rollout| rollout.changes_settings()) {
+            // Stored text: replicas of all versions must produce the same bytes.
+            let gap = if record.reason.is_empty() { "" } else { "; " };
+            let (id, release) = (rollout.id, rollout.new_release());
+            record.reason = format!("{}{gap}{id} brings release {release}", record.reason);
+        }
         if *answer != CommandReply::Unchanged {
             self.push_audit(cx, record);
         }
@@ -269,6 +283,15 @@ impl Ledger {
                 let team = known.and_then(|who| who.team.clone());
                 ("revoked", (format!("token of {name}"), team), None)
             }
+            Command::ApplyHeld { resource, .. } => {
+                let object = format!(
+                    "{} {}",
+                    resource.kind().as_str().to_lowercase(),
+                    resource.name()
+                );
+                let team = Some(resource.team().clone());
+                ("applied, holding its settings,", (object, team), None)
+            }
             Command::ApplyResource { resource, .. } => {
                 let kind = resource.kind().as_str().to_lowercase();
                 let object = format!("{kind} {}", resource.name());
@@ -290,7 +313,14 @@ impl Ledger {
                 ("deleted", (object, team), None)
             }
             Command::SetSecret { team, name, .. } => ("set", secret(team, name), None),
-            Command::StoreSecret(stored) => ("set", secret(stored.team(), &stored.name), None),
+            Command::StoreSecret(stored) => {
+                let object = stored.scope.describe(&stored.name);
+                ("set", (object, Some(stored.team().clone())), None)
+            }
+            Command::DeleteFleetSecret { fleet: of, name } => {
+                let (of, team) = fleet(of);
+                ("deleted", (format!("secret {name} of {of}"), team), None)
+            }
             Command::SetSigningKey(change) => {
                 let signing = farm(format!("the signing key to {}", change.id));
                 match &change.cause {

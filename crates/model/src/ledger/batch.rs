@@ -17,7 +17,7 @@ use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revoked;
 use super::{
     ApplyContext, BatchKind, BatchPhase, BeginBatch, CommandRejection, CommandReply, FleetRecord,
-    Ledger, Rollout, RolloutBatch, RolloutPhase, lease, replacement, replica,
+    Ledger, Rollout, RolloutBatch, RolloutPhase, lease, replacement, replica, revisions,
 };
 use crate::azure::route::CopyRoute;
 use crate::feature::Feature;
@@ -27,6 +27,7 @@ use crate::ids::{RolloutId, TaskId};
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::{OnFailure, RolloutGate};
 use crate::priority::{BATCH_PRIORITY, ROLLBACK_PRIORITY};
+use crate::release::SettingsRevision;
 use crate::task::{BatchAction, BatchOrder, Task, TaskKind, TaskOwner, TaskPhase, WorkOutput};
 
 /// The leader's verdict on a soaked batch.
@@ -60,6 +61,7 @@ pub(super) fn begin_batch(
     check_terms(ledger, fleet, &begin)?;
     let route = replica::route_of_batch(ledger, fleet, &begin)?;
     let team = fleet.spec.team.clone();
+    let revision = revision_of_batch(ledger, fleet, &begin);
     let task = TaskId {
         seq: cx.seq,
         ordinal: 0,
@@ -96,7 +98,9 @@ pub(super) fn begin_batch(
         batch,
         held: begin.terms.held,
         replaces: begin.terms.replaces,
+        revision,
     };
+    revisions::begin_delivery(ledger, &order);
     let record = Task {
         id: task,
         owner,
@@ -113,6 +117,17 @@ pub(super) fn begin_batch(
     };
     lease::add_task(ledger, record);
     Ok(CommandReply::Task(task))
+}
+
+/// The settings that a batch delivers: those that its rollout wants now, or for a repair the good
+/// ones, whatever the fleet declares.
+fn revision_of_batch(ledger: &Ledger, fleet: &FleetRecord, begin: &BeginBatch) -> SettingsRevision {
+    let rollout = begin.rollout.and_then(|id| ledger.rollouts.get(&id));
+    match (&begin.action, rollout.and_then(Rollout::wanted_release)) {
+        (BatchAction::Deploy(_), Some(wanted)) => wanted.revision,
+        (BatchAction::Deploy(_), None) => fleet.releases.good,
+        _ => SettingsRevision::NONE,
+    }
 }
 
 fn check_instances(
@@ -375,6 +390,7 @@ pub(super) fn batch_done(
         );
         return;
     };
+    revisions::end_delivery(ledger, task, &output);
     let Some(rollout) = ledger.rollouts.get_mut(&id) else {
         return;
     };
@@ -545,8 +561,12 @@ pub(super) fn repair_done(
     output: Option<&WorkOutput>,
 ) {
     replacement::record_result(ledger, cx, task, output);
+    if let Some(WorkOutput::Batch(output)) = output {
+        revisions::end_delivery(ledger, task, output);
+    }
     if let Some(fleet) = ledger.fleets.get_mut(name) {
         fleet.repairs.retain(|repair| *repair != task);
     }
     ledger.tasks.remove(&task);
+    revisions::collect_unused(ledger, name);
 }

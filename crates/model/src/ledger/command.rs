@@ -28,6 +28,7 @@ use crate::names::{
 };
 use crate::principal::{AccessDenied, Principal, TeamRole};
 use crate::priority::Priority;
+use crate::release::SettingsProblem;
 use crate::resource::{Resource, ResourceKind};
 use crate::task::{BatchAction, RunOrigin, TaskReport};
 use crate::time::Timestamp;
@@ -452,6 +453,21 @@ pub enum Command {
     /// Records that a worker with an Azure gallery has connected. Proposed by the leader. Since
     /// cluster version 4.
     RecordGallery,
+    /// Changes a resource like [`Command::ApplyResource`], but keeps a fleet's changed settings for
+    /// its next version. Since cluster version 4.
+    ApplyHeld {
+        /// The complete desired resource.
+        resource: Box<Resource>,
+        /// As in [`Command::ApplyResource`].
+        expected: Option<u64>,
+    },
+    /// Deletes a secret of a fleet. Since cluster version 4.
+    DeleteFleetSecret {
+        /// The fleet.
+        fleet: FleetName,
+        /// The secret's name.
+        name: SecretName,
+    },
 }
 
 /// Starts a run.
@@ -597,13 +613,17 @@ impl Command {
             Command::RecordStore { .. } => 51,
             Command::ExpireVersions { .. } => 52,
             Command::RecordGallery => 53,
+            Command::ApplyHeld { .. } => 54,
+            Command::DeleteFleetSecret { .. } => 55,
         }
     }
 
     /// The features of the command's fields, as far as they are newer than its kind.
     pub(super) fn features(&self) -> FeatureSet {
         let feature = match self {
-            Command::ApplyResource { resource, .. } => return resource.features(),
+            Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
+                return resource.features();
+            }
             Command::AbortRollout { errored: true, .. } => Feature::ErroredRollouts,
             Command::BeginRollout { by_hand, .. } if by_hand.override_reason.is_some() => {
                 Feature::FleetPolicies
@@ -682,7 +702,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 53;
+    pub const LAST_KIND: u32 = 55;
 }
 
 /// The result of an accepted command.
@@ -781,6 +801,9 @@ pub enum CommandRejection {
     /// A fleet's rollout policy does not admit the version. Since cluster version 4.
     #[error("{0}")]
     Policy(Box<PolicyObjection>),
+    /// A fleet's settings do not fit the version. Since cluster version 4.
+    #[error("{0}")]
+    Settings(Box<SettingsProblem>),
 }
 
 /// An immutable record of finished work.

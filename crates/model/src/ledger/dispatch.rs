@@ -2,10 +2,10 @@
 
 use super::{
     AccessToken, ApplyContext, Command, CommandRejection, CommandReply, CommandRequest, Ledger,
-    access, audit, batch, cache, channel, drained, expiry, history, join, keyring, lease, pool,
-    reference, release, removed, replacement, reserved, resources, retire, retry, revoke,
-    revoke_version, rollout, rollout_control, rollout_start, run, secret_values, secrets, shell,
-    store, unpublish, users, version,
+    access, audit, batch, cache, channel, drained, expiry, fleet_secrets, history, join, keyring,
+    lease, pool, reference, release, removed, replacement, reserved, resources, retire, retry,
+    revoke, revoke_version, rollout, rollout_control, rollout_start, run, secret_values, secrets,
+    shell, store, unpublish, users, version,
 };
 use crate::principal::{AccessVerb, Principal};
 
@@ -63,7 +63,13 @@ impl Ledger {
             }
             Command::RevokeToken { name, force } => access::revoke(self, who, &name, force),
             Command::ApplyResource { resource, expected } => {
-                resources::apply(self, cx, who, *resource, expected)
+                resources::apply(self, cx, who, *resource, expected, false)
+            }
+            Command::ApplyHeld { resource, expected } => {
+                resources::apply(self, cx, who, *resource, expected, true)
+            }
+            Command::DeleteFleetSecret { fleet, name } => {
+                fleet_secrets::delete(self, cx, who, &fleet, &name)
             }
             Command::DeleteResource { kind, name } => resources::delete(self, cx, who, kind, &name),
             Command::SetSecret {

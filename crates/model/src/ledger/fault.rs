@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{BatchKind, BatchPhase, Ledger, Rollout, RolloutPhase};
+use super::{BatchKind, BatchPhase, Ledger, Rollout, RolloutPhase, revisions};
 use crate::feature::Feature;
 use crate::fleet::instances::instance_names;
 use crate::fleet::{GateOutcome, GateReading};
@@ -138,5 +138,6 @@ fn excuse_unhealthy_version(ledger: &mut Ledger, id: RolloutId) {
         && let Some(fleet) = ledger.fleets.get_mut(&name)
     {
         fleet.barred.remove(&version);
+        revisions::excuse(ledger, &name, id);
     }
 }

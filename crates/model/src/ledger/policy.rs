@@ -24,7 +24,7 @@ pub(super) use track::record_success;
 use super::rollout_start::unmatched_wave;
 use super::{
     ApplyContext, AuditRecord, CommandRejection, FleetRecord, Ledger, OperatorStamp, Rollout,
-    RolloutPhase, RolloutRequest, ScopedKind,
+    RolloutPhase, RolloutRequest, ScopedKind, SettingsIntent,
 };
 use crate::admission::{PolicyObjection, UnmetRule};
 use crate::fleet::VersionRef;
@@ -92,7 +92,7 @@ impl FleetRecord {
 
     /// Whether a rollout of this version is a rollback or repair. Only the fleet's history decides
     /// that, because an operator can call any rollout a rollback.
-    fn has_run(&self, version: &VersionRef) -> bool {
+    pub(super) fn has_run(&self, version: &VersionRef) -> bool {
         let well = self.well.iter().map(|well| &well.version);
         let mut known = self.good.iter().chain(&self.previous_good).chain(well);
         known.any(|known| known == version)
@@ -111,11 +111,13 @@ impl FleetRecord {
             version,
             requested_by: requested_by.to_owned(),
             overridden: None,
+            settings: SettingsIntent::Automatic,
         }
     }
 
     fn policy_use(&self, request: &RolloutRequest) -> PolicyUse {
-        let is_exempt = request.run.is_none() && self.has_run(&request.version);
+        let is_known = self.has_run(&request.version) && !request.settings.is_change();
+        let is_exempt = request.run.is_none() && is_known;
         match &request.overridden {
             _ if self.policy().is_none() => PolicyUse::Unbound,
             Some(stamp) => PolicyUse::Overridden(stamp.clone()),
@@ -180,6 +182,10 @@ impl Ledger {
         else {
             return PolicyVerdict::Admit;
         };
+        // `sources` and `after` judge a version, and the fleet keeps its version.
+        if request.settings.is_change() {
+            return PolicyVerdict::Admit;
+        }
         let objection = |rule: UnmetRule| PolicyObjection {
             fleet: fleet.spec.name.clone(),
             version: request.version.clone(),
@@ -237,7 +243,8 @@ impl Ledger {
     /// version while it waited, as for an approval or a window.
     pub fn withdrawn_proof(&self, rollout: &Rollout) -> Option<PolicyObjection> {
         let is_untouched = rollout.phase == RolloutPhase::Planned && rollout.batches.is_empty();
-        if !is_untouched || rollout.policy != PolicyUse::Enforced {
+        if !is_untouched || rollout.policy != PolicyUse::Enforced || rollout.changes_only_settings()
+        {
             return None;
         }
         let preceding = self.preceding_fleet(&self.fleets.get(&rollout.fleet)?.spec)?;

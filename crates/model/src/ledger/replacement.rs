@@ -56,9 +56,9 @@ impl Rollout {
         !self.restarts.is_empty()
     }
 
-    /// Whether it rolls out the version that the fleet already had.
+    /// Whether it rolls out the release that the fleet already had.
     pub fn is_repeat(&self) -> bool {
-        self.from.as_ref() == Some(&self.to)
+        !self.changes_version() && !self.changes_settings()
     }
 
     /// The instances that a restart has yet to replace.
@@ -124,7 +124,8 @@ impl Ledger {
     }
 }
 
-/// Starts a restart of these instances, or of all if none is named.
+/// Starts a restart of these instances, or of all if none is named. If secrets have new versions,
+/// restarting all is an ordinary rollout of a new release.
 pub(super) fn restart(
     ledger: &mut Ledger,
     cx: &ApplyContext,
@@ -143,6 +144,13 @@ pub(super) fn restart(
     let all: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
     if let Some(unknown) = instances.difference(&all).next() {
         return Err(not_found("instance", unknown.as_str()));
+    }
+    if instances.is_empty()
+        && let Some(rotation) = ledger.rotation_request(fleet, &who.name)
+    {
+        ledger.choose_settings(fleet, &rotation)?;
+        let id = begin(ledger, cx, name, rotation);
+        return Ok(CommandReply::Rollout(Some(id)));
     }
     let target = fleet.target.clone();
     let wanted = fleet.manual_request(version, &who.name);

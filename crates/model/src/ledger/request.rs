@@ -98,7 +98,9 @@ fn content(ledger: &Ledger, command: &Command) -> Option<u64> {
         Command::RetryRun(retry) => hash(&(retry.run, &retry.submit.cause)),
         Command::CancelRun { run, .. } => hash(run),
         Command::ReleaseUser { name } => hash(name),
-        Command::ApplyResource { resource, .. } => hash(resource),
+        Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
+            hash(resource)
+        }
         Command::DeleteResource { kind, name } => hash(&(kind, name)),
         Command::BeginRollout { fleet, .. } => hash(fleet),
         Command::AbortRollout { rollout, .. } => hash(rollout),

@@ -132,6 +132,10 @@ impl Ledger {
                 spec.features()
             }
         };
+        let in_use = self.releases_in_use(fleet);
+        if in_use.iter().any(|release| !release.revision.is_none()) {
+            features.insert(Feature::Releases);
+        }
         if self.may_run_fast_copy(fleet) {
             features.insert(Feature::FastCopies);
         }

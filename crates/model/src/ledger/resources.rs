@@ -10,7 +10,9 @@ use super::input_version::RecordedPush;
 use super::policy::FleetTrackRecord;
 use super::pool::{self, PoolOvertime};
 use super::reference::DeletedBranch;
+use super::release_choice;
 use super::replacement::FailedReplacement;
+use super::revisions::{self, FleetReleases};
 use super::rollout::{Rollout, RolloutPhase, RolloutRequest};
 use super::rollout_control::OperatorStamp;
 use super::rollout_start::{WAY_BACK, WELL_MAX};
@@ -150,6 +152,9 @@ pub struct FleetRecord {
     /// It was deleted, and stays only until its scale sets are gone. Since cluster version 4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub deleting: bool,
+    /// Its settings revisions and secrets. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub releases: FleetReleases,
 }
 
 /// A version that a whole fleet ran well.
@@ -271,13 +276,14 @@ impl Ledger {
     }
 }
 
-/// Creates or changes a resource.
+/// Creates or changes a resource. With `hold`, changed settings start no rollout.
 pub(super) fn apply(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
     resource: Resource,
     expected: Option<u64>,
+    hold: bool,
 ) -> Result<CommandReply, CommandRejection> {
     let farm_wide = matches!(resource, Resource::Team(_));
     ledger.check_access(
@@ -379,7 +385,18 @@ pub(super) fn apply(
             ownership.settle(ledger, cx, &name, &Default::default());
             Ok(CommandReply::Revision(revision))
         }
-        Resource::Fleet(spec) => apply_fleet(ledger, cx, spec, &moved, &foreign),
+        Resource::Fleet(spec) => {
+            let changed = ledger.fleet_with_new_settings(&spec);
+            if let Some(fleet) = changed.as_ref().filter(|_| !hold) {
+                ledger.declared_request(fleet, &who.name)?;
+            }
+            let reply = apply_fleet(ledger, cx, spec, &moved, &foreign)?;
+            if let Some(fleet) = changed {
+                let requested_by = (!hold).then(|| who.name.clone());
+                release_choice::settings_applied(ledger, cx, &fleet.spec.name, requested_by);
+            }
+            Ok(reply)
+        }
     }
 }
 
@@ -444,6 +461,7 @@ fn apply_fleet(
                 on_failure: OnFailure::default(),
                 track: FleetTrackRecord::default(),
                 deleting: false,
+                releases: FleetReleases::default(),
             };
             ledger.fleets.insert(name.clone(), record);
             1
@@ -606,7 +624,7 @@ pub(super) fn delete(
                     "fleet `{name}` still has instances: set the count of its sets to 0 first"
                 )));
             }
-            ledger.fleets.remove(&key);
+            revisions::remove_fleet(ledger, &key);
         }
     }
     Ok(CommandReply::Done)

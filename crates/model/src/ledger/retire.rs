@@ -153,6 +153,11 @@ pub(super) fn remove_version(ledger: &mut Ledger, version: &VersionRef) {
     let remembers = |fleet: &FleetRecord| {
         fleet.barred.contains(version)
             || fleet.track.knows(version)
+            || fleet
+                .releases
+                .earlier
+                .iter()
+                .any(|one| one.version == *version)
             || fleet.previous_good.as_ref() == Some(version)
             || fleet.well.iter().any(|well| well.version == *version)
     };
@@ -162,6 +167,7 @@ pub(super) fn remove_version(ledger: &mut Ledger, version: &VersionRef) {
         let fleet = ledger.fleets.get_mut(&name).expect("found above");
         fleet.barred.remove(version);
         fleet.track.forget(version);
+        fleet.releases.forget(version);
         fleet.well.retain(|well| well.version != *version);
         fleet.previous_good.take_if(|good| good == version);
     }

@@ -8,24 +8,25 @@
 //! ```
 
 use super::{
-    ApplyContext, CommandRejection, FleetRecord, Ledger, Rollout, RolloutPhase, revoke_version,
-    rollout, rollout_control::revoked,
+    ApplyContext, CommandRejection, FleetRecord, Ledger, Rollout, RolloutPhase, revisions,
+    revoke_version, rollout, rollout_control::revoked,
 };
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::principal::Principal;
 
 impl Rollout {
-    /// The version to which aborting it returns, if that differs from the version that it brings.
+    /// The version to which aborting it returns, if that release differs from the one that it brings.
     fn stable_version(&self) -> Option<&VersionRef> {
-        let stable = self.from.as_ref().filter(|from| **from != self.to);
+        let stable = self.from.as_ref().filter(|_| !self.is_repeat());
         stable.filter(|_| !self.rollback)
     }
 }
 
 impl Ledger {
     /// The version to which a rollback takes a fleet unless the user names one. During a rollout
-    /// that is the stable version, and during a rollback the version that it is heading for.
+    /// that is the stable version, and during a rollback the version that it is heading for. After a
+    /// change of only settings it is the good version, which then gets its previous settings.
     pub fn rollback_target(&self, fleet: &FleetRecord) -> Option<VersionRef> {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
         let target = active.and_then(|rollout| match rollout.phase {
@@ -34,7 +35,8 @@ impl Ledger {
             _ => rollout.stable_version(),
         });
         let target = target.filter(|version| revoked(self, version).is_none());
-        target.cloned().or_else(|| self.earlier_good_version(fleet))
+        let target = target.cloned().or_else(|| self.settings_rollback(fleet));
+        target.or_else(|| self.earlier_good_version(fleet))
     }
 
     /// The active rollout, if aborting it is all that a rollback to this version takes.
@@ -102,7 +104,9 @@ pub(super) fn supersede(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
     let is_rejected = stable.is_some_and(|stable| revoked(ledger, stable).is_none())
         && active.phase != RolloutPhase::RollingBack
         && active.blames_version();
-    if is_rejected {
+    if is_rejected && active.changes_only_settings() {
+        revisions::block_failed(ledger, id);
+    } else if is_rejected {
         let (name, version) = (active.fleet.clone(), active.to.clone());
         let fleet = ledger.fleets.get_mut(&name).expect("a rollout's fleet");
         fleet.barred.insert(version);

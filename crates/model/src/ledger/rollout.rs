@@ -21,7 +21,7 @@ use super::rollout_start::{WELL_MAX, start_queued};
 use super::version::is_default;
 use super::{
     ApplyContext, BatchFault, CommandRejection, CommandReply, FleetTarget, Ledger, ROLLOUT,
-    RanWell, ReplicaWait, lease, run,
+    RanWell, ReplicaWait, RolloutSettings, SettingsIntent, lease, revisions, run,
 };
 use crate::azure::route::CopyRoute;
 use crate::codec;
@@ -75,6 +75,9 @@ pub struct RolloutRequest {
     /// The administrator who set the fleet's policy aside. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overridden: Option<OperatorStamp>,
+    /// The settings that it asks for. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: SettingsIntent,
 }
 
 /// One move of a fleet to a version.
@@ -146,6 +149,9 @@ pub struct Rollout {
     /// Set while the target version has no full replica on Azure. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaWait>,
+    /// The settings revisions of `from` and `to`. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub settings: RolloutSettings,
 }
 
 impl Rollout {
@@ -331,6 +337,9 @@ pub(super) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
         rollout.from.clone(),
         rollout.fleet.clone(),
     );
+    if is_blamed {
+        revisions::block_failed(ledger, id);
+    }
     let from = from.filter(|from| revoked(ledger, from).is_none());
     let remembers = ledger.has(Feature::RolloutSteering);
     let rollout = ledger.rollouts.get(&id).expect("looked at above");
@@ -453,6 +462,7 @@ pub(super) fn abort(
 pub(super) fn without_barring(ledger: &mut Ledger, id: RolloutId, fail: impl FnOnce(&mut Ledger)) {
     let open = ledger.rollouts.get(&id);
     let open = open.map(|open| (open.fleet.clone(), open.to.clone()));
+    let name = open.as_ref().map(|(fleet, _)| fleet.clone());
     let allowed = open.filter(|(fleet, to)| {
         let fleet = ledger.fleets.get(fleet);
         fleet.is_some_and(|fleet| !fleet.barred.contains(to))
@@ -462,6 +472,9 @@ pub(super) fn without_barring(ledger: &mut Ledger, id: RolloutId, fail: impl FnO
         && let Some(fleet) = ledger.fleets.get_mut(&fleet)
     {
         fleet.barred.remove(&to);
+    }
+    if let Some(fleet) = name {
+        revisions::excuse(ledger, &fleet, id);
     }
 }
 
@@ -475,6 +488,7 @@ pub(super) fn finish(
 ) {
     if phase == RolloutPhase::Succeeded {
         policy::record_success(ledger, id, cx.now);
+        revisions::record_success(ledger, id);
     }
     let rollout = ledger
         .rollouts
@@ -519,9 +533,8 @@ pub(super) fn finish(
         }
         RolloutPhase::RolledBack => {
             let back = rollout
-                .from
-                .as_ref()
-                .map(ToString::to_string)
+                .old_release()
+                .map(|release| release.to_string())
                 .unwrap_or_default();
             Err(format!(
                 // Stored text: replicas of all versions must produce the same bytes.
@@ -546,6 +559,7 @@ pub(super) fn finish(
     for task in &record.tasks {
         ledger.tasks.remove(&task.id);
     }
+    revisions::collect_unused(ledger, &name);
     let team = record.rollout.team.clone();
     ledger.push_history(cx, ROLLOUT, id.0, &team, codec::encode(&record));
     if let Some(run) = run {

@@ -11,7 +11,7 @@ use super::policy::{self, PolicyVerdict, PolicyWait};
 use super::rollout_control::{OperatorStamp, revoked};
 use super::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, Rollout,
-    RolloutPhase, RolloutRequest, rollback, run,
+    RolloutPhase, RolloutRequest, release_choice, rollback, run,
 };
 use crate::codec;
 use crate::digest::Digest;
@@ -20,7 +20,7 @@ use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::names::FleetName;
 use crate::pipeline::{OnFailure, RolloutStrategy};
-use crate::principal::{AccessVerb, Principal};
+use crate::principal::{AccessVerb, Principal, PrincipalKind};
 use crate::reason::{EndReason, ReasonCode};
 use crate::resource::{FleetSpec, ProviderKind};
 
@@ -38,7 +38,7 @@ pub struct PlanId {
     pub revision: u64,
     /// The generation of the fleet's target.
     pub generation: u64,
-    /// Digest of the version's content and the policy.
+    /// Digest of the version's content, the policy and the versions of the fleet's secrets.
     pub content: String,
 }
 
@@ -47,7 +47,12 @@ impl PlanId {
     pub fn of(ledger: &Ledger, fleet: &FleetRecord, version: &VersionRef) -> Option<PlanId> {
         let image = &ledger.versions().get(version)?.image;
         let content = (version, image.disk, &fleet.strategy, &fleet.gates);
-        let mut content = Digest::of(&codec::encode(&content)).to_string();
+        let mut content = codec::encode(&content);
+        // `revision` covers the declared settings, and `generation` the running ones.
+        for (name, secret) in fleet.secrets() {
+            content.extend(codec::encode(&(name, secret.record.version)));
+        }
+        let mut content = Digest::of(&content).to_string();
         content.truncate(PLAN_LETTERS);
         Some(PlanId {
             revision: fleet.revision,
@@ -57,7 +62,7 @@ impl PlanId {
     }
 
     /// Describes what changed since the plan was made.
-    fn describe_change(&self, now: &PlanId) -> Option<&'static str> {
+    fn describe_change(&self, now: &PlanId, fleet: &FleetRecord) -> Option<&'static str> {
         if self.revision != now.revision {
             // Stored text: replicas of all versions must produce the same bytes.
             return Some("the fleet was declared anew");
@@ -65,7 +70,10 @@ impl PlanId {
         if self.generation != now.generation {
             return Some("the fleet was rolled out or back");
         }
-        (self.content != now.content).then_some("it was made for another version or policy")
+        (self.content != now.content).then_some(match fleet.secrets().next() {
+            None => "it was made for another version or policy",
+            Some(_) => "a secret was set, or it was made for another version or policy",
+        })
     }
 }
 
@@ -177,6 +185,7 @@ fn admits(
     fleet: &FleetRecord,
     wanted: &RolloutRequest,
 ) -> Result<bool, CommandRejection> {
+    ledger.choose_settings(fleet, wanted)?;
     // A command has one sequence number, so it can create only one rollout id. The leader starts
     // the other rollouts later.
     let taken =
@@ -206,13 +215,20 @@ pub(super) fn replace_queued(
     }
 }
 
-/// Starts a fleet's queued request, leaves it queued, or drops it because it is no longer
-/// acceptable. Returns None if nothing changed.
+/// Starts what has waited for a fleet: its queued request, or else settings that were applied during
+/// a rollout. Returns None if nothing changed.
 pub(super) fn start_queued(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
 ) -> Option<CommandReply> {
+    let of_request = start_request(ledger, cx, name);
+    release_choice::start_pending(ledger, cx, name).or(of_request)
+}
+
+/// Starts a fleet's queued request, leaves it queued, or drops it because it is no longer
+/// acceptable. Returns None if nothing changed.
+fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Option<CommandReply> {
     let fleet = ledger.fleets.get(name)?;
     let wanted = fleet
         .requested
@@ -250,6 +266,7 @@ impl From<CommandRejection> for EndReason {
             CommandRejection::Policy(objection) => {
                 ReasonCode::ExcludedByPolicy { objection }.into()
             }
+            CommandRejection::Settings(problem) => ReasonCode::UnfitSettings { problem }.into(),
             other => other.to_string().into(),
         }
     }
@@ -292,6 +309,10 @@ pub(super) fn begin(
     let id = RolloutId(cx.seq);
     let remembers = ledger.has(Feature::RolloutSteering);
     let keeps_on_failure = ledger.has(Feature::FleetPolicies) && wanted.run.is_some();
+    let settings = release_choice::record_choice(ledger, name, &wanted);
+    let avoided = settings
+        .avoids
+        .map(|rollout| ReasonCode::LastGoodSettings { rollout }.into());
     let known = ledger.fleets.get(name);
     let replica = known.and_then(|fleet| ledger.replica_wait(&fleet.spec, &wanted.version));
     let fleet = ledger
@@ -303,9 +324,14 @@ pub(super) fn begin(
         ![&terms.strategy, &RolloutStrategy::default()].contains(&&wanted.strategy);
     let replaces_action = ![terms.on_failure, OnFailure::default()].contains(&wanted.on_failure);
     fleet.generation += 1;
+    // Other settings leave the version with the run that brought it.
+    let previous = fleet
+        .target
+        .as_ref()
+        .filter(|_| wanted.settings.is_change());
     fleet.target = Some(FleetTarget {
         version: wanted.version.clone(),
-        run: wanted.run,
+        run: previous.map_or(wanted.run, |target| target.run),
     });
     fleet.active = Some(id);
     fleet.strategy = terms.strategy.clone();
@@ -316,7 +342,7 @@ pub(super) fn begin(
         fleet.gates.clone_from(&wanted.gates);
     }
     fleet.changed = cx.seq;
-    let back = wanted.run.is_none() && fleet.ran_well(&wanted.version, cx.now);
+    let back = wanted.run.is_none() && fleet.is_way_back(&wanted.version, &settings, cx.now);
     let rollout = Rollout {
         id,
         fleet: name.clone(),
@@ -346,6 +372,7 @@ pub(super) fn begin(
         urgent: false,
         fault: None,
         replica,
+        settings,
     };
     if let Some(run) = wanted.run.and_then(|run| ledger.runs.get_mut(&run)) {
         run.rollouts.push(id);
@@ -353,7 +380,8 @@ pub(super) fn begin(
         if let Some(stage) = run.stage_of(name) {
             stage.rollout = Some(id);
             let is_replaced = replaces_strategy || replaces_action;
-            stage.reason = is_replaced.then(|| ReasonCode::PolicyReplacesSettings.into());
+            let replaced = is_replaced.then(|| ReasonCode::PolicyReplacesSettings.into());
+            stage.reason = avoided.or(replaced);
         }
     }
     ledger.rollouts.insert(id, rollout);
@@ -474,7 +502,7 @@ pub(super) fn begin_manual(
     }
     if let Some(plan) = &by_hand.plan
         && let Some(now) = PlanId::of(ledger, fleet, &version)
-        && let Some(moved) = plan.describe_change(&now)
+        && let Some(moved) = plan.describe_change(&now, fleet)
     {
         return Err(CommandRejection::WrongState(format!(
             "plan {plan} no longer holds: {moved}; plan again"
@@ -490,7 +518,12 @@ pub(super) fn begin_manual(
         rollback::check_target(active, &version)?;
     }
     let fleet = ledger.fleets.get(name).expect("found above");
-    let mut wanted = fleet.manual_request(version.clone(), &who.name);
+    let mut wanted = match who.kind {
+        // The leader repairs drift, which must bring the good release.
+        PrincipalKind::Farm => fleet.manual_request(version.clone(), &who.name),
+        _ => ledger.user_request(fleet, version.clone(), &who.name, rollback, by_hand.again),
+    };
+    ledger.choose_settings(fleet, &wanted)?;
     if let Some(reason) = &by_hand.override_reason {
         wanted.overridden = Some(check_override(ledger, cx, who, fleet, reason)?);
     }

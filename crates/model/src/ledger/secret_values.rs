@@ -6,9 +6,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::fleet_secrets;
 use super::secrets::{self, SecretLimits};
 use super::{ApplyContext, Ciphertext, CommandRejection, CommandReply, Ledger, SecretRecord};
-use crate::names::{SecretName, TeamName};
+use crate::names::{FleetName, SecretName, TeamName};
 use crate::principal::{AccessVerb, Principal};
 use crate::table::RecordTable;
 use crate::time::Timestamp;
@@ -22,6 +23,33 @@ pub(super) const TEAM_BYTES_MAX: usize = 64 << 20;
 pub enum SecretScope {
     /// A team, for its steps and repositories.
     Team(TeamName),
+    /// A fleet of this team, for its instances.
+    Fleet(TeamName, FleetName),
+}
+
+impl SecretScope {
+    /// The team that manages the secret.
+    pub fn team(&self) -> &TeamName {
+        let (SecretScope::Team(team) | SecretScope::Fleet(team, _)) = self;
+        team
+    }
+
+    /// The fleet that owns the secret.
+    pub fn fleet(&self) -> Option<&FleetName> {
+        match self {
+            SecretScope::Team(_) => None,
+            SecretScope::Fleet(_, fleet) => Some(fleet),
+        }
+    }
+
+    /// Names a secret in the audit log.
+    pub fn describe(&self, name: &SecretName) -> String {
+        // Stored text: replicas of all versions must produce the same bytes.
+        match self.fleet() {
+            None => format!("secret {name}"),
+            Some(fleet) => format!("secret {name} of fleet {fleet}"),
+        }
+    }
 }
 
 /// Identifies one value of a secret.
@@ -66,8 +94,7 @@ pub struct StoreSecret {
 impl StoreSecret {
     /// The team that manages the secret.
     pub fn team(&self) -> &TeamName {
-        let SecretScope::Team(team) = &self.scope;
-        team
+        self.scope.team()
     }
 }
 
@@ -78,6 +105,9 @@ pub struct VaultOrigin {
     pub vault: String,
     /// When the value expires.
     pub expires_at: Option<Timestamp>,
+    /// For a fleet's secret, the URL of this version of the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<String>,
 }
 
 /// The result of the last reported synchronization with a key vault.
@@ -141,7 +171,8 @@ pub enum SecretUpkeep {
 }
 
 impl Ledger {
-    /// The encrypted values. Only the current version of a secret is kept.
+    /// The encrypted values. A team's secret has only its current version, and a fleet's also
+    /// those that are in use.
     pub fn secret_values(&self) -> &RecordTable<SecretVersionId, Ciphertext> {
         &self.secret_values
     }
@@ -187,6 +218,9 @@ pub(super) fn store(
             TEAM_BYTES_MAX >> 20
         )));
     }
+    if let Some(fleet) = secret.scope.fleet().cloned() {
+        return fleet_secrets::store(ledger, cx, who, &fleet, secret);
+    }
     let limits = SecretLimits {
         branches: secret.branches,
         pipelines: secret.pipelines,
@@ -218,9 +252,13 @@ pub(super) fn maintain(
     let is_changed = match upkeep {
         SecretUpkeep::Attach { id, value, replace } => {
             ledger.check_encryption_key(&value)?;
-            let SecretScope::Team(team) = &id.scope;
-            let record = ledger.secrets.get(&(team.clone(), id.name.clone()));
-            let is_current = record.is_some_and(|record| record.version == id.version);
+            let is_current = match &id.scope {
+                SecretScope::Team(team) => {
+                    let record = ledger.secrets.get(&(team.clone(), id.name.clone()));
+                    record.is_some_and(|record| record.version == id.version)
+                }
+                SecretScope::Fleet(..) => ledger.secret_values.contains(&id),
+            };
             let is_wanted = is_current && (replace || !ledger.secret_values.contains(&id));
             if is_wanted {
                 ledger.adopt_encryption_key(&value);

@@ -252,7 +252,7 @@ impl Ledger {
         secret: &SecretName,
     ) -> bool {
         match assignment.work.work().policy().secrets {
-            SecretAccess::Denied => return false,
+            SecretAccess::Denied | SecretAccess::FleetSecrets => return false,
             SecretAccess::RepositoryCredentials => return true,
             SecretAccess::TeamSecrets => {}
         }

@@ -9,7 +9,8 @@
 //! The name and the address stay taken until the record is removed, so no fleet inherits instances.
 
 use super::{
-    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, lease, revoke_version,
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, lease, revisions,
+    revoke_version,
 };
 use crate::ids::TaskId;
 use crate::names::FleetName;
@@ -51,7 +52,7 @@ pub(super) fn begin(
     // Stored text: replicas of all versions must produce the same bytes.
     revoke_version::drop_request(ledger, cx, name, &format!("fleet `{name}` was deleted"));
     if has_no_sets {
-        ledger.fleets.remove(name);
+        revisions::remove_fleet(ledger, name);
         return Ok(CommandReply::Done);
     }
     let fleet = ledger.fleets.get_mut(name).expect("found above");
@@ -70,7 +71,7 @@ pub(super) fn begin(
 pub(super) fn task_succeeded(ledger: &mut Ledger, name: &FleetName, task: TaskId) {
     let order = ledger.tasks.get(&task).and_then(|task| task.kind.batch());
     if order.is_some_and(BatchOrder::is_teardown) {
-        ledger.fleets.remove(name);
+        revisions::remove_fleet(ledger, name);
     }
 }
 
@@ -95,6 +96,6 @@ pub(super) fn abandon(
         lease::abandon(ledger, cx, task, "the fleet was released");
         ledger.tasks.remove(&task);
     }
-    ledger.fleets.remove(&name);
+    revisions::remove_fleet(ledger, &name);
     Ok(CommandReply::Done)
 }

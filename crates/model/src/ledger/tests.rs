@@ -212,6 +212,8 @@ fn fleet(count: u32) -> resource::FleetSpec {
             channel: name("candidate"),
         },
         drift: Default::default(),
+        settings: Default::default(),
+        services: Vec::new(),
         azure: None,
         workers: None,
         local: None,

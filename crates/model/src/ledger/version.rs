@@ -105,6 +105,7 @@ pub fn table_name(tag: u8) -> Option<&'static str> {
         29 => Some("key vaults"),
         30 => Some("users"),
         31 => Some("deleted teams"),
+        32 => Some("settings revisions"),
         tag => NAMES.get(usize::from(tag)).copied(),
     }
 }

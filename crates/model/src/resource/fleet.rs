@@ -8,6 +8,7 @@ use super::azure::check_fleet_options;
 use super::health::{check_health_port, check_listen_has_port};
 use super::local::read_local;
 use super::policy::check_preceding_fleet;
+use super::settings::SERVICE_NAMES;
 use super::*;
 use crate::document::YamlValue;
 use crate::format::*;
@@ -46,6 +47,7 @@ const SET_NAME: NameFormat = NameFormat("a scale set's name");
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
     hint("count most", "it belongs into an item of `sets`"),
+    hint("env files", "it belongs inside `settings`"),
     hint("port", "the port that instances serve is `serve: { port: 80 }`"),
 )]
 pub struct FleetSpec {
@@ -104,6 +106,17 @@ pub struct FleetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::FleetPolicies)]
     pub rollout: Option<Box<FleetPolicy>>,
+    /// Variables and files that each instance receives before its services start. Changing them
+    /// starts a rollout. Default: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(default, omit)]
+    #[since(Feature::Releases)]
+    pub settings: FleetSettings,
+    /// Services of the pipeline's `app` that this fleet runs. Default: all of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(SERVICE_NAMES)]
+    #[since(Feature::Releases)]
+    pub services: Vec<String>,
     /// Settings of the instances on the local cloud. Only for `provider: local`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(read = read_local(provider))]

@@ -67,7 +67,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
     }
     let runs = |name: &InstanceName| {
         let view = views.get(name);
-        view.is_some_and(|view| view.available() && view.version.as_ref() == Some(&plan.to))
+        view.is_some_and(|view| view.available() && fleet.runs(view, &plan.to))
     };
     for name in &names {
         let there = done.contains(name) || runs(name) || protected.contains(name);

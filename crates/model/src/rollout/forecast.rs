@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::PROGRESS_DEADLINE;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
-use crate::fleet::{ObservedFleet, VersionRef};
+use crate::fleet::{ObservedFleet, ReleaseRef};
 use crate::ledger::{BatchKind, FleetRecord};
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::RolloutGate;
@@ -50,10 +50,10 @@ pub struct CallForecast {
 pub struct RolloutPlan {
     /// The fleet.
     pub fleet: FleetName,
-    /// The fleet's current version.
-    pub from: Option<VersionRef>,
-    /// The target version.
-    pub to: VersionRef,
+    /// The fleet's current release.
+    pub from: Option<ReleaseRef>,
+    /// The target release.
+    pub to: ReleaseRef,
     /// The fleet's number of instances.
     pub total: u32,
     /// Every batch, in order.
@@ -75,20 +75,21 @@ pub struct RolloutPlan {
     pub waits_for: Vec<String>,
 }
 
-/// Plans a fleet's complete rollout to a version.
+/// Plans a fleet's complete rollout to a release.
 ///
 /// # Errors
 /// A one-sentence reason why the plan cannot complete.
 pub fn forecast(
     fleet: &FleetRecord,
     seen: &ObservedFleet,
-    to: &VersionRef,
+    to: &ReleaseRef,
     back: bool,
 ) -> Result<RolloutPlan, String> {
     let input = SelectionInput {
         fleet: &fleet.spec,
         strategy: &fleet.strategy,
         seen,
+        releases: &fleet.releases,
         wanted: to,
         rollout: None,
         in_repair: &[],
@@ -97,7 +98,7 @@ pub fn forecast(
     };
     let mut plan = RolloutPlan {
         fleet: fleet.spec.name.clone(),
-        from: fleet.good.clone(),
+        from: fleet.good_release(),
         to: to.clone(),
         total: fleet.total(),
         batches: Vec::new(),

@@ -96,7 +96,7 @@ pub enum PlannerDecision {
         /// The infrastructure is at fault, not the version.
         errored: bool,
     },
-    /// Start a rollout to this version, or of the fleet's queued request.
+    /// Start a rollout to this version, or of the fleet's queued request or applied settings.
     Start(FleetName, Option<VersionRef>),
     /// Nothing to do now; plan again at the given time or on the next change.
     Wait {
@@ -117,6 +117,9 @@ pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
     match situation.rollout {
         None if situation.fleet.deleting => plan_teardown(situation),
         Some(rollout) => plan_rollout(situation, rollout),
+        None if situation.fleet.releases.pending.is_some() => {
+            PlannerDecision::Start(situation.fleet.spec.name.clone(), None)
+        }
         None if situation.version_2 && situation.fleet.requested.is_some() => {
             plan_queued(situation)
         }
@@ -191,7 +194,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if let Some(reason) = blocking_reason(situation, rollout) {
         return repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason));
     }
-    let Some(wanted) = rollout.wanted() else {
+    let Some(wanted) = rollout.wanted_release() else {
         return wait("there is no version to go back to");
     };
     if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
@@ -211,7 +214,8 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         fleet: &situation.fleet.spec,
         strategy: &rollout.strategy,
         seen: situation.seen,
-        wanted,
+        releases: &situation.fleet.releases,
+        wanted: &wanted,
         rollout: Some(rollout),
         in_repair: situation.in_repair,
         haste: rollout.phase == RolloutPhase::RollingBack || rollout.skips_waits(),
@@ -265,7 +269,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         instances,
         action: match choice.act {
             PlannedAction::Deploy | PlannedAction::Prepare | PlannedAction::Admit => {
-                BatchAction::Deploy(wanted.clone())
+                BatchAction::Deploy(wanted.version.clone())
             }
             PlannedAction::Hold => BatchAction::Hold,
         },
@@ -514,12 +518,11 @@ fn lost_instances<'a>(
     let lost = move |name: &InstanceName| match situation.seen.instance(name) {
         None => Some(BatchAction::Deploy(good.clone())),
         Some(seen) if matches!(seen.state, InstanceState::Stopped | InstanceState::Failed) => {
-            let to = situation.rollout.map(|rollout| &rollout.to);
-            match seen.version.as_ref() {
-                Some(version) if version == good || Some(version) == to => {
-                    Some(BatchAction::Restart)
-                }
-                _ => Some(BatchAction::Deploy(good.clone())),
+            let to = situation.rollout.map(Rollout::new_release);
+            let mut wanted = situation.fleet.good_release().into_iter().chain(to);
+            match wanted.any(|release| situation.fleet.runs(seen, &release)) {
+                true => Some(BatchAction::Restart),
+                false => Some(BatchAction::Deploy(good.clone())),
             }
         }
         // The batch delivers the release, and replaces the instance only if it runs another version.
@@ -546,8 +549,9 @@ fn repair_during_rollout(
     let Some((name, action)) = beside.next() else {
         // An unhealthy instance of the new version is the rollout's business, and evidence if it
         // has paused. A replacement would also end the standby of a blue-green switch.
+        let release = situation.fleet.releases.good.of(good);
         let is_eligible = |seen: &InstanceView| {
-            let is_old = seen.version.as_ref() == Some(good) && !rollout.strategy.blue_green;
+            let is_old = situation.fleet.runs(seen, &release) && !rollout.strategy.blue_green;
             (is_old || rollout.is_restart()) && !batch.contains(&seen.name)
         };
         let decision = replace_unhealthy(situation, good, is_eligible);
@@ -636,7 +640,7 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
         let seen = situation.seen.instance(name);
         let other = |seen: &InstanceView| {
             let runs = seen.state == InstanceState::Running && seen.protected.is_none();
-            runs && seen.version.as_ref().is_some_and(|runs| runs != good)
+            runs && fleet.has_drifted(seen)
         };
         seen.is_some_and(other) && !situation.in_repair.contains(name)
     };
@@ -651,7 +655,8 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
         return plan_removal(situation, total.get() - budget);
     }
     let names: Vec<String> = foreign.iter().map(ToString::to_string).collect();
-    let named = format!("{} runs something else than {good}", names.join(", "));
+    let release = fleet.releases.good.of(good);
+    let named = format!("{} runs something else than {release}", names.join(", "));
     if situation.revoked {
         return wait(format!("{named}, which is revoked: roll out another one"));
     }
@@ -726,6 +731,19 @@ fn repair_batch(
     action: BatchAction,
 ) -> BeginBatch {
     let fleet = situation.fleet;
+    let mut terms = BatchTerms::default();
+    if let BatchAction::Deploy(good) = &action {
+        let good = fleet.releases.good.of(good);
+        let named: std::collections::BTreeSet<&InstanceName> = instances.iter().collect();
+        let is_outdated = |view: &&InstanceView| {
+            let is_free = named.contains(&view.name) && view.protected.is_none();
+            is_free && fleet.releases.has_other_settings(view, &good)
+        };
+        let outdated = situation.seen.instances.iter().filter(is_outdated);
+        terms.replaces = outdated
+            .map(|view| (view.name.clone(), view.replaced))
+            .collect();
+    }
     BeginBatch {
         fleet: fleet.spec.name.clone(),
         generation: fleet.generation,
@@ -733,6 +751,6 @@ fn repair_batch(
         instances,
         action,
         unavailable: unavailable(&fleet.spec, situation.seen),
-        terms: BatchTerms::default(),
+        terms,
     }
 }

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
 use crate::fleet::instances::{instance_names, spare_names};
-use crate::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
-use crate::ledger::{BatchKind, BatchPhase, Rollout, RolloutPhase};
+use crate::fleet::{InstanceState, InstanceView, ObservedFleet, ReleaseRef, VersionRef};
+use crate::ledger::{BatchKind, BatchPhase, FleetReleases, Rollout, RolloutPhase};
 use crate::names::InstanceName;
 use crate::pipeline::{CanaryStep, RolloutStrategy, RolloutWave};
 use crate::resource::{FleetSpec, ScaleSet};
@@ -112,8 +112,10 @@ pub(super) struct SelectionInput<'a> {
     pub(super) fleet: &'a FleetSpec,
     pub(super) strategy: &'a RolloutStrategy,
     pub(super) seen: &'a ObservedFleet,
-    /// The target version.
-    pub(super) wanted: &'a VersionRef,
+    /// Tells which release each instance has.
+    pub(super) releases: &'a FleetReleases,
+    /// The target release.
+    pub(super) wanted: &'a ReleaseRef,
     /// The rollout so far.
     pub(super) rollout: Option<&'a Rollout>,
     pub(super) in_repair: &'a [InstanceName],
@@ -156,7 +158,7 @@ impl<'a> BatchSelector<'a> {
         }
         let runs = |name: &InstanceName| {
             let view = views.get(name);
-            view.is_some_and(|view| view.version.as_ref() == Some(wanted))
+            view.is_some_and(|view| input.releases.runs(view, wanted))
         };
         let restarts = input.rollout.map(Rollout::pending_restarts);
         let restarts = restarts.unwrap_or_default();
@@ -199,7 +201,7 @@ impl<'a> BatchSelector<'a> {
             switches: strategy.blue_green && !input.haste && input.serves,
             members,
         };
-        selector.count_waves(input.rollout, wanted);
+        selector.count_waves(input.rollout, &wanted.version);
         Some(selector)
     }
 

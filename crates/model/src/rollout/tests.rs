@@ -13,6 +13,7 @@ use crate::ids::Seq;
 use crate::ledger::FleetRecord;
 use crate::names::InstanceName;
 use crate::pipeline::{ApprovalGate, CanaryStep, RolloutGate, RolloutStrategy, RolloutWave};
+use crate::release::SettingsRevision;
 use crate::resource::{self, ScaleSet};
 use crate::task::BatchAction;
 use crate::time::Timestamp;
@@ -49,6 +50,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         good: Some(version(1)),
         previous_good: None,
         deleting: false,
+        releases: Default::default(),
         barred: BTreeSet::new(),
         active: None,
         requested: None,
@@ -92,7 +94,7 @@ fn seen(fleet: &FleetRecord, sick: impl Fn(usize) -> bool) -> ObservedFleet {
 
 /// Plans, and lets the checker judge, which knows the rules and not the planner.
 fn holds(fleet: &FleetRecord, seen: &ObservedFleet) -> Result<RolloutPlan, String> {
-    let plan = forecast(fleet, seen, &version(2), false)?;
+    let plan = forecast(fleet, seen, &SettingsRevision::NONE.of(&version(2)), false)?;
     let wrong = check(&plan, fleet, seen);
     match wrong.is_empty() {
         true => Ok(plan),
@@ -287,7 +289,13 @@ fn a_thousand_instances_are_planned_in_full_batches() {
     };
     let fleet = fleet(vec![set("web", None, 1000)], strategy);
     let seen = seen(&fleet, |_| false);
-    let plan = forecast(&fleet, &seen, &version(2), false).expect("a plan");
+    let plan = forecast(
+        &fleet,
+        &seen,
+        &SettingsRevision::NONE.of(&version(2)),
+        false,
+    )
+    .expect("a plan");
     assert_eq!(plan.batches.len(), 40);
 }
 

@@ -167,7 +167,7 @@ impl HealthSituation<'_> {
 }
 
 /// The instances of a rollout's batch that are replaced although they run its version already:
-/// those of a restart, and unhealthy ones, for which waiting would not help.
+/// those with other settings, those of a restart, and unhealthy ones, for which waiting would not help.
 pub(super) fn replaced_in_batch(
     fleet: &FleetRecord,
     seen: &ObservedFleet,
@@ -178,10 +178,19 @@ pub(super) fn replaced_in_batch(
     let is_requested = rollout.is_repeat() && rollout.phase != RolloutPhase::RollingBack;
     // A rollback takes all unhealthy instances at once, and must not erase a whole fleet.
     let replaces_unhealthy = is_requested || !are_most_unhealthy(fleet, seen);
+    let wanted = rollout.wanted_release();
+    let has_other_settings = |view: &InstanceView| {
+        let wanted = wanted.as_ref();
+        wanted.is_some_and(|wanted| fleet.releases.has_other_settings(view, wanted))
+    };
     let views = batch.iter().filter_map(|name| seen.instance(name));
     views
         .filter(|view| view.version.as_ref() == rollout.wanted())
-        .filter(|view| restarts.contains(&view.name) || (replaces_unhealthy && is_unhealthy(view)))
+        .filter(|view| {
+            has_other_settings(view)
+                || restarts.contains(&view.name)
+                || (replaces_unhealthy && is_unhealthy(view))
+        })
         .map(|view| (view.name.clone(), view.replaced))
         .collect()
 }

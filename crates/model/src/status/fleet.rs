@@ -168,7 +168,7 @@ fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary 
     match status.level {
         StatusLevel::Active => {
             let reason = match rollout.restarts.is_empty() {
-                true => format!("{id} deploys {}", rollout.to),
+                true => format!("{id} deploys {}", rollout.new_release()),
                 false => format!("{id} restarts instances"),
             };
             StatusSummary::new("rolling_out", status.level, reason)
@@ -197,7 +197,7 @@ fn instance_conditions(
     rollout: Option<&Rollout>,
 ) -> Vec<StatusSummary> {
     // Before its first rollout has succeeded, a fleet is not expected to serve.
-    let Some(good) = &fleet.good else {
+    let Some(good) = fleet.good_release() else {
         return Vec::new();
     };
     let batch = rollout.and_then(Rollout::open_batch);
@@ -213,7 +213,8 @@ fn instance_conditions(
             _ => StatusSummary::new("degraded", StatusLevel::Warning, reason),
         });
     }
-    let is_other = |one: &&InstanceView| one.available() && one.version.as_ref() != Some(good);
+    let is_other =
+        |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
     let others = seen.instances.iter().filter(is_other).count();
     if rollout.is_none() && others > 0 {
         let reason = format!("{others} of {total} instances not on {good}");

@@ -23,6 +23,7 @@ use crate::feature::Feature;
 use crate::fleet::DeployImage;
 use crate::names::{ImageName, RegionName, SecretName, TeamName};
 use crate::pipeline::{BakeSpec, BootTest, RolloutGate, TestSpec};
+use crate::release::ReleaseSettings;
 use crate::resource;
 use crate::units::TimeSpan;
 use oast_types::artifact::ArtifactRef;
@@ -47,6 +48,8 @@ pub enum SecretAccess {
     /// The team's secrets, within their limits to branches and pipelines. The task runs the team's
     /// code, so repository credentials and webhook secrets are withheld.
     TeamSecrets,
+    /// The secret versions of the release that it delivers, and none of the team's.
+    FleetSecrets,
 }
 
 /// Where a task runs best, because its data or its targets are there.
@@ -168,7 +171,7 @@ work_kinds! {
         capability: "batch",
         feature: None,
         lease: LeaseClass::Shared,
-        secrets: SecretAccess::Denied,
+        secrets: SecretAccess::FleetSecrets,
         reads_layer_cache: false,
         locality: TaskLocality::FleetRegion,
         // A batch mostly waits, and one that waited behind a bake would keep instances drained.
@@ -250,7 +253,7 @@ impl TaskKind {
             }
             TaskKind::Batch(order) => {
                 let action = match &order.action {
-                    BatchAction::Deploy(version) => version.to_string(),
+                    BatchAction::Deploy(version) => order.revision.of(version).to_string(),
                     BatchAction::Restart => "restart".to_owned(),
                     BatchAction::Hold => "stand by".to_owned(),
                     BatchAction::Remove => "delete".to_owned(),
@@ -365,6 +368,9 @@ pub enum WorkOrder {
         /// The versions with a guest daemon that the fleet runs or moves between.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         daemons: Vec<crate::fleet::DaemonVersion>,
+        /// What the instances receive with `image`, if that version has `app`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        settings: Option<Box<ReleaseSettings>>,
     },
     /// Delete a version's copies from the gallery.
     Unpublish {
@@ -406,6 +412,18 @@ impl WorkOrder {
             | WorkOrder::Publish { .. }
             | WorkOrder::Batch { .. }
             | WorkOrder::Unpublish { .. } => Vec::new(),
+        }
+    }
+
+    /// The release that the work delivers to instances. Its secrets come with the lease.
+    pub fn settings(&self) -> Option<&ReleaseSettings> {
+        match self {
+            WorkOrder::Batch { settings, .. } => settings.as_deref(),
+            WorkOrder::Source { .. }
+            | WorkOrder::Bake { .. }
+            | WorkOrder::Test { .. }
+            | WorkOrder::Publish { .. }
+            | WorkOrder::Unpublish { .. } => None,
         }
     }
 

@@ -202,6 +202,8 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             channel: name("candidate"),
         },
         drift: Default::default(),
+        settings: Default::default(),
+        services: Vec::new(),
         azure: plan.is_on_azure().then(|| {
             Box::new(AzureInstances {
                 // Odd teams need a shallow version.

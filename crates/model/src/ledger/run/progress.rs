@@ -147,6 +147,7 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
         on_failure: spec.on_failure,
         requested_by: "farm".into(),
         overridden: None,
+        settings: Default::default(),
     };
     if let Err(rejection) = rollout_start::request(ledger, cx, fleet, request.clone()) {
         crate::ledger::policy::audit_refusal(ledger, cx, &request, &rejection);

@@ -28,7 +28,7 @@ impl Ledger {
         }
         let who = &request.principal;
         match &mut request.command {
-            Command::ApplyResource { resource, .. } => {
+            Command::ApplyResource { resource, .. } | Command::ApplyHeld { resource, .. } => {
                 self.resolve_resource(resource);
                 if let Resource::Fleet(fleet) = &**resource {
                     // The check below must not tell other teams which names are taken.

@@ -1,0 +1,87 @@
+//! The values of fleets' secrets. They exist only in the ledger, from cluster version 4.
+
+use oast_daemon::secret::Secret;
+use oast_model::ledger::{
+    AuditRecord, Ciphertext, Command, Ledger, SecretScope, SecretVersionId, StoreSecret,
+    VaultOrigin,
+};
+use oast_model::names::SecretName;
+use oast_model::task::TaskAssignment;
+
+use super::{SECRET_MAX, SecretError, SecretStore, delivery_record, describe, scoped_place};
+
+impl SecretStore {
+    /// Returns the command that stores the next version of a fleet's secret.
+    ///
+    /// # Errors
+    /// [`SecretError`]. Nothing has changed.
+    pub async fn prepare_for_fleet(
+        &self,
+        scope: SecretScope,
+        name: SecretName,
+        value: &[u8],
+        origin: Option<VaultOrigin>,
+    ) -> Result<Command, SecretError> {
+        if value.is_empty() || value.len() > SECRET_MAX {
+            return Err(SecretError::Size(value.len()));
+        }
+        // Checked here, because a rollout would only find out after it has drained an instance.
+        if value.contains(&0) || std::str::from_utf8(value).is_err() {
+            return Err(SecretError::NotSetting);
+        }
+        Ok(Command::StoreSecret(Box::new(StoreSecret {
+            value: self.encrypt(&scoped_place(&scope, &name), value).await?,
+            scope,
+            name,
+            branches: None,
+            pipelines: None,
+            origin,
+        })))
+    }
+
+    /// Decrypts one version of any secret.
+    pub(super) fn open(
+        &self,
+        id: &SecretVersionId,
+        value: &Ciphertext,
+    ) -> Result<Secret<Vec<u8>>, SecretError> {
+        let opened = self.keys.decrypt(&scoped_place(&id.scope, &id.name), value);
+        opened.map_err(|why| SecretError::Decrypt {
+            what: describe(id),
+            why,
+        })
+    }
+
+    /// Whether this member can decrypt a version.
+    pub fn can_open(&self, view: &Ledger, id: &SecretVersionId) -> bool {
+        let value = view.secret_values().get(id);
+        value.is_some_and(|value| self.keys.has(&value.key))
+    }
+
+    /// Adds the secret values of the release that an assignment delivers. Expiry is ignored, because
+    /// a repair must give a new instance what the others have.
+    pub(super) fn fill_release(
+        &self,
+        view: &Ledger,
+        assignment: &mut TaskAssignment,
+    ) -> Vec<SecretError> {
+        let mut unread = Vec::new();
+        for id in view.fleet_secrets_for(assignment) {
+            let Some(value) = view.secret_values().get(&id) else {
+                continue;
+            };
+            match self.open(&id, value) {
+                Ok(value) => {
+                    let text = String::from_utf8_lossy(value.expose()).into_owned();
+                    assignment.secrets.insert(id.name.to_string(), text);
+                    self.notes.add(AuditRecord {
+                        object: describe(&id),
+                        ..delivery_record(view, assignment, &id.name)
+                    });
+                }
+                Err(err) => unread.push(err),
+            }
+        }
+        unread
+    }
+}
