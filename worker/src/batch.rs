@@ -28,6 +28,7 @@ use futures_util::{FutureExt, StreamExt};
 use oast_daemon::clock::{SharedClock, timeout};
 use oast_daemon::telemetry::chain;
 use oast_guest_protocol::GuestRelease;
+use oast_model::azure::user_data::settings_document;
 use oast_model::fleet::{DaemonVersion, DeployImage};
 use oast_model::pipeline::{AppSpec, RolloutGate};
 use oast_model::release::ReleaseSettings;
@@ -250,6 +251,16 @@ impl BatchContext<'_> {
             tries += 1;
         }
         Ok(())
+    }
+
+    /// The release as an Azure instance without the daemon reads it from its user data.
+    fn public_settings(&self) -> Option<String> {
+        let release = self.batch.settings.as_deref();
+        let release = release.filter(|_| self.release.is_none())?;
+        Some(settings_document(
+            release,
+            self.batch.fleet.azure.as_deref()?,
+        ))
     }
 
     /// An infrastructure error, which does not count against the version.

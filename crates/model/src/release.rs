@@ -9,6 +9,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::azure::user_data::USER_DATA_MAX;
 use crate::fleet::VersionRef;
 pub use crate::fleet::{ParseReleaseError, ReleaseRef, SettingsRevision};
 use crate::ids::RolloutId;
@@ -108,17 +109,22 @@ impl ReleaseSettings {
                 filled.insert(key.clone(), text.clone());
             }
         }
+        let own = self.own_variables();
+        let own = own.map(|(name, value)| (name.to_owned(), value));
+        resolved.env.extend(own);
+        Ok(resolved)
+    }
+
+    /// The variables that Oast sets.
+    pub(crate) fn own_variables(&self) -> [(&'static str, String); 4] {
         // A key includes its team only if another team took the name first.
         let bare = |key: String| scoped::bare(&key).to_owned();
-        let own = [
+        [
             ("OAST_FLEET", bare(self.fleet.to_string())),
             ("OAST_VERSION", bare(self.release.version.to_string())),
             ("OAST_RELEASE", bare(self.release.to_string())),
             ("OAST_COMMIT", self.commit.clone().unwrap_or_default()),
-        ];
-        let own = own.map(|(name, value)| (name.to_owned(), value));
-        resolved.env.extend(own);
-        Ok(resolved)
+        ]
     }
 }
 
@@ -183,6 +189,8 @@ pub enum SettingsMismatch {
     TooLarge,
     /// The same settings failed in this rollout.
     Blocked(RolloutId),
+    /// An Azure instance would need this many bytes of user data.
+    UserData(usize),
 }
 
 impl fmt::Display for SettingsProblem {
@@ -226,6 +234,10 @@ impl fmt::Display for SettingsProblem {
                 f,
                 "the secrets in the settings of fleet `{fleet}` exceed {} MiB: use fewer or smaller ones",
                 RELEASE_SECRETS_MAX >> 20
+            ),
+            SettingsMismatch::UserData(size) => write!(
+                f,
+                "instances of {version} in fleet `{fleet}` would need up to {size} bytes of user data, and Azure allows {USER_DATA_MAX}: shorten `azure.userData`, or the `settings` of a Windows fleet"
             ),
             SettingsMismatch::Blocked(rollout) => write!(
                 f,

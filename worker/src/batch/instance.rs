@@ -178,7 +178,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .get(self.name.as_str())
                 .cloned()
                 .map(Secret::new),
-            settings: None,
+            settings: self.work.public_settings(),
             identity: self.work.identity.clone(),
         }
     }

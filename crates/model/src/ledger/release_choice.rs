@@ -18,6 +18,7 @@ use super::revisions::{BlockedRevision, PinnedSecret, RevisionRecord, RolloutSet
 use super::rollout_control::revoked;
 use super::rollout_start::begin;
 use super::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, RolloutRequest};
+use crate::azure::user_data::{USER_DATA_MAX, user_data_size};
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
@@ -205,6 +206,14 @@ impl<'a> Chooser<'a> {
             && let Some((name, _)) = secrets.find(|(_, pinned)| pinned.reference.is_none())
         {
             return Err(SettingsMismatch::StoredSecret(name.clone()));
+        }
+        if let Some(azure) = &self.fleet.spec.azure {
+            let settings = (!app.has_daemon()).then_some(&content.settings);
+            let reference = |name: &SecretName| content.secrets.get(name)?.reference.clone();
+            let size = user_data_size(azure, settings, reference);
+            if size > USER_DATA_MAX {
+                return Err(SettingsMismatch::UserData(size));
+            }
         }
         let size = |name: &SecretName| {
             let id = self
