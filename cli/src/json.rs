@@ -114,11 +114,16 @@ shapes! {
         total: u32, target: String, good: String, previous_good: String, barred: Vec<String>,
         active_rollout: String, last_rollout: String, last_phase: String, observed: bool,
         instances: Vec<Instance>, note: String, frozen: Option<Signed>, drift: String,
-        requested: String, waiting: Option<Waiting>,
+        requested: String, waiting: Option<Waiting>, scaling: Option<FleetScaling>,
         policy: Vec<String>, promotable: String, dropped: String,
         status: Option<StatusSummary>, rollout_status: Option<StatusSummary>, serving: u32,
         revoked: Vec<String>,
     }
+    FleetScaling {
+        min_count: u32, max_count: u32, demand: Option<u32>, reason: String,
+        changes: Vec<FleetSizeChange>,
+    }
+    FleetSizeChange { at_ms: u64, from: u32, to: u32, reason: String }
     Waiting { kind: String, text: String, way: String, until_ms: u64, refusal: String }
     Signed { by: String, reason: String, at_ms: u64 }
     Instance {

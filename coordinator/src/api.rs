@@ -38,6 +38,7 @@ mod restart;
 mod revoke;
 mod rollout_control;
 mod runs;
+mod scaling;
 mod shell;
 mod sign_in;
 mod store;

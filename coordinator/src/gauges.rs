@@ -12,6 +12,7 @@ use crate::leader::LeaderService;
 use crate::ledger_client::LedgerClient;
 
 pub mod ended;
+mod figures;
 mod group;
 pub mod status;
 mod work;
@@ -20,6 +21,7 @@ mod work;
 pub fn publish(metrics: &MetricsRegistry, farm: &LedgerClient, leader: &Arc<LeaderService>) {
     group::publish(metrics, farm);
     work::publish(metrics, farm.clone(), leader.clone());
+    figures::publish(metrics, farm.clone(), leader.clone());
     status::publish(metrics, farm.clone(), leader.clone());
     let term = metrics.gauge(Metric::RaftTerm);
     let leads = metrics.gauge(Metric::RaftIsLeader);

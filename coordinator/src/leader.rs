@@ -35,10 +35,11 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::random;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
+use oast_model::autoscale::ScalingOutlook;
 use oast_model::codec::Packed as _;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
-use oast_model::fleet::ObservedFleet;
+use oast_model::fleet::{ObservedFleet, ReleaseFigures};
 use oast_model::ledger::Command;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::schedule::{SchedulableWorker, SchedulingRules};
@@ -521,6 +522,16 @@ impl LeaderSight for LeaderService {
 
     fn note(&self, fleet: &FleetName) -> Option<String> {
         self.reconciler().term_state().note(fleet)
+    }
+
+    fn scaling(&self, fleet: &FleetName) -> Option<ScalingOutlook> {
+        self.reconciler().term_state().outlook(fleet).cloned()
+    }
+
+    fn release_figures(&self, fleet: &FleetName) -> Vec<ReleaseFigures> {
+        let reconciler = self.reconciler();
+        let seen = reconciler.term_state().observation(fleet);
+        seen.map(|seen| seen.releases.clone()).unwrap_or_default()
     }
 
     fn sessions(&self) -> Vec<SchedulableWorker> {

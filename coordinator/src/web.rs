@@ -34,6 +34,7 @@ mod provider;
 mod rollout;
 mod run;
 mod runs;
+mod scaling;
 mod session;
 #[cfg(test)]
 pub(crate) mod tests;

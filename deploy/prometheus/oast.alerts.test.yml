@@ -423,3 +423,51 @@ tests:
               summary: 7 webhook deliveries were rejected within an hour.
               runbook: docs/runbooks/webhooks-refused.md
               runbook_url: /webhooks-refused.md
+  - name: services crash, and fleets cannot scale
+    interval: 1m
+    input_series:
+      - series: oast_release_restarts_total{team="a", fleet="shop", release="shop:2"}
+        values: "0+1x90"
+      - series: oast_release_oom_kills_total{team="a", fleet="shop", release="shop:2"}
+        values: "0x90"
+      - series: oast_release_restarts_total{team="a", fleet="cart", release="cart:1"}
+        values: "0x60 1x30"
+      - series: oast_release_oom_kills_total{team="a", fleet="cart", release="cart:1"}
+        values: "0x90"
+      - series: oast_fleet_demand_instances{team="a", fleet="shop"}
+        values: "12x90"
+      - series: oast_fleet_desired_instances{team="a", fleet="shop"}
+        values: "8x90"
+      - series: oast_fleet_demand_instances{team="a", fleet="cart"}
+        values: "3x90"
+      - series: oast_fleet_desired_instances{team="a", fleet="cart"}
+        values: "3x90"
+      - series: oast_fleet_demand_known{team="a", fleet="shop"}
+        values: "0x90"
+      - series: oast_fleet_demand_known{team="a", fleet="cart"}
+        values: "1x90"
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: OastServiceCrashing
+        exp_alerts:
+          - exp_labels: { severity: ticket, team: a, fleet: shop }
+            exp_annotations:
+              summary: Services of fleet shop of team a keep crashing.
+              runbook: docs/runbooks/service-crashing.md
+              runbook_url: /service-crashing.md
+      - eval_time: 70m
+        alertname: OastFleetAtMaximum
+        exp_alerts:
+          - exp_labels: { severity: ticket, team: a, fleet: shop }
+            exp_annotations:
+              summary: Fleet shop of team a needs more instances than it can have.
+              runbook: docs/runbooks/fleet-scaling.md
+              runbook_url: /fleet-scaling.md
+      - eval_time: 70m
+        alertname: OastDemandUnknown
+        exp_alerts:
+          - exp_labels: { severity: ticket, team: a, fleet: shop }
+            exp_annotations:
+              summary: Fleet shop of team a holds its size, because its demand is unknown.
+              runbook: docs/runbooks/fleet-scaling.md
+              runbook_url: /fleet-scaling.md

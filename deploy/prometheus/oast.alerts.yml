@@ -363,6 +363,36 @@ groups:
           summary: "Most gate evaluations have no result, so rollouts are stalled."
           runbook: docs/runbooks/gates-unknown.md
           runbook_url: "{{ $externalLabels.runbooks }}/gates-unknown.md"
+      - alert: OastServiceCrashing
+        expr: |
+          sum by (team, fleet) (increase(oast_release_restarts_total[15m]) + increase(oast_release_oom_kills_total[15m])) > 3
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Services of fleet {{ $labels.fleet }} of team {{ $labels.team }} keep crashing."
+          runbook: docs/runbooks/service-crashing.md
+          runbook_url: "{{ $externalLabels.runbooks }}/service-crashing.md"
+      - alert: OastFleetAtMaximum
+        expr: |
+          max by (team, fleet) (oast_fleet_demand_instances) > max by (team, fleet) (oast_fleet_desired_instances)
+        for: 30m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Fleet {{ $labels.fleet }} of team {{ $labels.team }} needs more instances than it can have."
+          runbook: docs/runbooks/fleet-scaling.md
+          runbook_url: "{{ $externalLabels.runbooks }}/fleet-scaling.md"
+      - alert: OastDemandUnknown
+        expr: |
+          max by (team, fleet) (oast_fleet_demand_known) == 0
+        for: 1h
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Fleet {{ $labels.fleet }} of team {{ $labels.team }} holds its size, because its demand is unknown."
+          runbook: docs/runbooks/fleet-scaling.md
+          runbook_url: "{{ $externalLabels.runbooks }}/fleet-scaling.md"
       - alert: OastImageStale
         expr: |
           max by (team) (oast_fleet_image_age_seconds) > 2592000

@@ -12,7 +12,7 @@ spec:
     identity: /subscriptions/SUBSCRIPTION/resourceGroups/oast/providers/Microsoft.ManagedIdentity/userAssignedIdentities/oast-worker
     spot: true
   sets:
-    - { name: eu, region: westeurope, count: 1, most: 20 }
+    - { name: eu, region: westeurope, count: 1, maxCount: 20 }
   workers: { idle: 10m, hours: 100 }
   # Nobody connects to workers; they are asked for their health.
   listen: 0.0.0.0:9100

@@ -8,6 +8,7 @@
 //! requested a probe of that batch.
 
 mod examination;
+mod figures;
 mod log_errors;
 mod measure;
 
@@ -23,7 +24,7 @@ use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::chain;
 use oast_model::codec::Packed as _;
-use oast_model::fleet::{FleetWatch, GateProbe, GateReading, ObservedFleet};
+use oast_model::fleet::{FleetWatch, GateOutcome, GateProbe, GateReading, ObservedFleet};
 use oast_model::names::InstanceName;
 use oast_proto::worker::v1 as wire;
 use tokio::sync::Notify;
@@ -38,6 +39,7 @@ use crate::provider::{
     FleetObservation, FleetProvider, InstanceObservation, ProviderSet, missing_provider_message,
 };
 use examination::Examiner;
+use figures::{FleetSampler, SAMPLE_INTERVAL};
 use log_errors::LogErrorGates;
 use measure::{GateHistory, GateQuery};
 
@@ -94,6 +96,8 @@ struct ObserverState {
     examiners: BTreeMap<String, Examiner>,
     /// So do the daemons' status streams.
     streams: BTreeMap<String, StatusStreams>,
+    /// And the measurements.
+    samplers: BTreeMap<String, FleetSampler>,
 }
 
 #[derive(Debug)]
@@ -158,8 +162,10 @@ impl FleetObserver {
             unsent,
             newest,
             examiners,
+            samplers,
             ..
         } = &mut *state;
+        samplers.retain(|name, _| wanted.contains_key(name));
         examiners.retain(|name, examiner| {
             wanted
                 .get(name)
@@ -171,14 +177,21 @@ impl FleetObserver {
             let examiner = examiners
                 .entry(name.clone())
                 .or_insert_with(|| Examiner::new(&spec.fleet));
+            let sampler = samplers.entry(name.clone()).or_default();
             fleets.entry(name.clone()).or_insert_with(|| WatchedFleet {
-                task: self.start(name, spec.clone(), examiner.clone()),
+                task: self.start(name, spec.clone(), examiner.clone(), sampler.clone()),
                 spec,
             });
         }
     }
 
-    fn start(&self, name: String, spec: FleetWatch, examiner: Examiner) -> TaskHandle {
+    fn start(
+        &self,
+        name: String,
+        spec: FleetWatch,
+        examiner: Examiner,
+        sampler: FleetSampler,
+    ) -> TaskHandle {
         let observer = self.clone();
         let tasks = self.inner.options.tasks.clone();
         tasks.spawn("observe-fleet", TaskPolicy::BACKGROUND, async move {
@@ -188,6 +201,7 @@ impl FleetObserver {
                 name,
                 spec,
                 examiner,
+                sampler,
                 streams: None,
                 memory: GateHistory::new(began),
                 log_errors: LogErrorGates::new(began),
@@ -268,12 +282,18 @@ impl FleetObserver {
     }
 }
 
+/// The time between observations that differ only in their figures.
+fn figures_interval(streams: &StatusStreams) -> Duration {
+    FIGURES_INTERVAL.max(FIGURES_PAUSE * streams.count())
+}
+
 /// One fleet being watched.
 struct FleetWatcher {
     observer: FleetObserver,
     name: String,
     spec: FleetWatch,
     examiner: Examiner,
+    sampler: FleetSampler,
     /// Present once the provider is known.
     streams: Option<StatusStreams>,
     /// The measurements for the current batch.
@@ -313,6 +333,10 @@ impl FleetWatcher {
         let mut next_round = clock.monotonic();
         let mut examinations = self.examiner.run(provider.clone(), clock.clone()).fuse();
         let (mut next_status, mut next_figures) = (next_round, next_round);
+        let prometheus = self.observer.inner.options.prometheus.as_ref();
+        let queries = (self.sampler).queries(&self.spec.fleet, prometheus, clock.clone());
+        let mut queries = queries.fuse();
+        let (samples, mut next_sample) = (figures::is_needed(&self.spec), next_round);
         loop {
             let probing = self.spec.probe.is_some() && seen.is_some();
             let follows = responds && streams.count() > 0;
@@ -320,6 +344,11 @@ impl FleetWatcher {
                 // Biased: publish a change before starting the next round of probes.
                 biased;
                 Some(()) = examinations.next() => {
+                    if let Some(now) = seen.as_ref().filter(|_| responds) {
+                        self.publish_readings(now, &readings);
+                    }
+                }
+                Some(()) = queries.next() => {
                     if let Some(now) = seen.as_ref().filter(|_| responds) {
                         self.publish_readings(now, &readings);
                     }
@@ -355,13 +384,24 @@ impl FleetWatcher {
                     }
                     next_status = clock.monotonic() + STATUS_PAUSE * streams.count();
                 }
+                () = clock.sleep_until(next_sample), if samples && responds => {
+                    let time = clock.monotonic();
+                    next_sample = time + SAMPLE_INTERVAL;
+                    if let Some(now) = &seen {
+                        let pause = figures_interval(&streams);
+                        let is_changed = self.sampler.sample(time, pause, &self.spec, &self.view(now));
+                        // Otherwise the next figures carry it.
+                        if is_changed && !follows {
+                            self.publish_readings(now, &readings);
+                        }
+                    }
+                }
                 () = clock.sleep_until(next_figures), if follows => {
                     if let Some(now) = &seen {
                         streams.throttle_figures(&mut self.view(now), true);
                         self.publish_readings(now, &readings);
                     }
-                    let pause = FIGURES_INTERVAL.max(FIGURES_PAUSE * streams.count());
-                    next_figures = clock.monotonic() + pause;
+                    next_figures = clock.monotonic() + figures_interval(&streams);
                 }
                 () = clock.sleep_until(next_round), if probing => {
                     if let (Some(now), Some(probe)) = (seen.clone(), self.spec.probe.clone()) {
@@ -389,6 +429,7 @@ impl FleetWatcher {
         if let Some(streams) = &self.streams {
             streams.throttle_figures(&mut view, false);
         }
+        self.sampler.add_to(&self.spec, &mut view);
         let probe = self.spec.probe.as_ref();
         let findings = self.examiner.findings();
         self.publish(ObservedFleet {
@@ -444,8 +485,14 @@ impl FleetWatcher {
             let gate = &probe.gates[usize::from(place)];
             readings.push(self.memory.evaluate(place, gate, answer, now));
         }
-        readings.sort_by(|a, b| (a.gate, &a.instance).cmp(&(b.gate, &b.instance)));
+        // A built-in comparison is unknown for most of a healthy soak, which must raise no alert.
+        let compared = self.sampler.readings(probe).into_iter();
+        let (pending, decided): (Vec<_>, Vec<_>) =
+            compared.partition(|reading| reading.outcome == GateOutcome::Unknown);
+        readings.extend(decided);
         self.observer.inner.gates.count(&readings);
+        readings.extend(pending);
+        readings.sort_by(|a, b| (a.gate, &a.instance).cmp(&(b.gate, &b.instance)));
         readings
     }
 }

@@ -3,6 +3,7 @@
 mod adopt;
 mod promote;
 mod restart;
+mod scaling;
 
 use std::io::IsTerminal;
 
@@ -259,6 +260,7 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Provider", fleet.provider.clone()),
         ("Address", fleet.listen.clone()),
         ("Healthy", health(fleet)),
+        ("Size", scaling::size(fleet)),
         ("Target", label(&fleet.target)),
         (
             "Good",
@@ -284,6 +286,7 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Note", fleet.note.clone()),
     ]);
     text.push('\n');
+    text.push_str(&scaling::changes(fleet));
     if !fleet.observed {
         text.push_str(
             "Its instances are not being observed: is a worker with its provider connected?\n",

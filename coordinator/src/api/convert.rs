@@ -319,6 +319,7 @@ pub(super) fn fleet(
         policy: fleet.policy().map(FleetPolicy::summary).unwrap_or_default(),
         promotable: optional(ledger.promotable(fleet)),
         dropped: optional(fleet.track.dropped.as_ref()),
+        scaling: super::scaling::of_fleet(fleet, None),
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),
         rollout_status: status.rollout.map(summary),

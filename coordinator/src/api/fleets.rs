@@ -325,6 +325,7 @@ impl ApiService {
         let status = self.status_reader(&view).fleet(fleet, seen.as_ref());
         let note = self.live_state.note(name);
         let mut message = convert::fleet(&view, fleet, seen.as_ref(), note, status);
+        message.scaling = super::scaling::of_fleet(fleet, self.live_state.scaling(name));
         // A farm-wide freeze also applies to the fleet.
         if message.frozen.is_none() {
             message.frozen = view.frozen(name).map(convert::signed);

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use oast_daemon::build_info::BuildInfo;
+use oast_model::autoscale::ScalingOutlook;
 use oast_model::digest::Digest;
-use oast_model::fleet::ObservedFleet;
+use oast_model::fleet::{ObservedFleet, ReleaseFigures};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::schedule::{SchedulableWorker, SchedulingRules};
 use oast_model::task::ShellOrder;
@@ -37,6 +38,14 @@ pub trait LeaderSight: Send + Sync + 'static {
     fn observation(&self, fleet: &FleetName) -> Option<ObservedFleet>;
     /// What the reconciler is doing or waiting for.
     fn note(&self, fleet: &FleetName) -> Option<String>;
+    /// Why a fleet with `scale` has its size.
+    fn scaling(&self, _fleet: &FleetName) -> Option<ScalingOutlook> {
+        None
+    }
+    /// The figures of a fleet's releases, without the cost of copying its observation.
+    fn release_figures(&self, _fleet: &FleetName) -> Vec<ReleaseFigures> {
+        Vec::new()
+    }
     /// Connected workers as the scheduler sees them.
     fn sessions(&self) -> Vec<SchedulableWorker>;
     /// The scheduling rules set by operators.

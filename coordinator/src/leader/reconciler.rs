@@ -18,6 +18,7 @@ mod cron;
 mod expiry;
 mod freshness;
 mod pools;
+mod scaling;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -38,6 +39,7 @@ use super::term_state::{ConnectedWorker, SessionId, TermState};
 use cron::CronTriggers;
 use freshness::ObservationFreshness;
 use pools::DemandTrends;
+use scaling::ScalingMemory;
 
 /// Longest time between two turns of a leader: bounds the harm of a missed wake-up.
 pub const TURN_MAX: Duration = Duration::from_secs(1);
@@ -51,7 +53,7 @@ pub enum ProposalKey {
     Grant(TaskId),
     /// The end of a lease.
     Expire(LeaseToken),
-    /// The next step of a fleet's rollout or repair.
+    /// The next step of a fleet's rollout or repair, or its new size.
     Fleet(FleetName),
     /// A due cron schedule.
     Cron(TeamName, PipelineName),
@@ -163,6 +165,7 @@ pub struct LeaderReconciler {
     vacant: VecDeque<FreeSlot>,
     /// Worker sets whose size differs from demand.
     trends: DemandTrends,
+    scaling: ScalingMemory,
     looks: ObservationFreshness,
     /// When expired versions are next searched for.
     next_expiry: Duration,
@@ -186,6 +189,7 @@ impl LeaderReconciler {
             overlay: PendingGrants::default(),
             vacant: VecDeque::new(),
             trends: DemandTrends::new(),
+            scaling: ScalingMemory::default(),
             looks: ObservationFreshness::default(),
             next_expiry: Duration::ZERO,
             lease_ttl,
@@ -216,6 +220,7 @@ impl LeaderReconciler {
         if self.term_state.term() != term {
             self.vacant.clear();
             self.trends.clear();
+            self.scaling = ScalingMemory::default();
             self.unhealthy.clear();
             self.looks = ObservationFreshness::default();
         }

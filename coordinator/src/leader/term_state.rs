@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_daemon::build_info::BuildInfo;
+use oast_model::autoscale::ScalingOutlook;
 use oast_model::digest::Digest;
 use oast_model::feature::FeatureSet;
 use oast_model::fleet::{FleetWatch, ObservedFleet};
@@ -55,6 +56,7 @@ pub struct TermState {
     heard: BTreeMap<(WorkerName, u64), Duration>,
     seen: BTreeMap<FleetName, SessionObservation>,
     notes: BTreeMap<FleetName, String>,
+    outlooks: BTreeMap<FleetName, ScalingOutlook>,
 }
 
 impl TermState {
@@ -279,6 +281,15 @@ impl TermState {
     /// The reconciler's latest status note for a fleet.
     pub fn note(&self, fleet: &FleetName) -> Option<String> {
         self.notes.get(fleet).cloned()
+    }
+
+    /// What the autoscaler last concluded for a fleet.
+    pub fn outlook(&self, fleet: &FleetName) -> Option<&ScalingOutlook> {
+        self.outlooks.get(fleet)
+    }
+
+    pub(super) fn set_outlooks(&mut self, outlooks: BTreeMap<FleetName, ScalingOutlook>) {
+        self.outlooks = outlooks;
     }
 
     pub(super) fn set_note(&mut self, fleet: &FleetName, note: Option<String>) {

@@ -110,6 +110,7 @@ fn page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageConte
     PageContent::new(&fleet.name, "/fleets")
         .with("about", about)
         .with("instances", instances(fleet))
+        .with("scaling", super::scaling::section(fleet))
         .with("history", history)
 }
 

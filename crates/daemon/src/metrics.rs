@@ -364,6 +364,11 @@ impl Counter {
         self.0.inc_by(float(n));
     }
 
+    /// Adds an amount that is not negative, such as seconds.
+    pub fn add_f64(&self, amount: f64) {
+        self.0.inc_by(amount);
+    }
+
     /// The current value.
     #[must_use]
     pub fn get(&self) -> f64 {

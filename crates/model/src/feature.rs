@@ -165,6 +165,10 @@ features! {
         InstanceAccess = "instance-access",
         /// A fleet needs no HTTP: its health can be its services' state, a TCP check or a command.
         ServiceHealth = "service-health",
+        /// A fleet scales by CPU usage, a Prometheus value or a schedule.
+        Autoscaling = "autoscaling",
+        /// A gate compares releases by what their guest daemons measure.
+        ReleaseAnalysis = "release-analysis",
         /// A run is stored as a list of stages.
         RunStages = "run-stages",
         /// A pipeline that an outdated worker rejects is read again by a current one.

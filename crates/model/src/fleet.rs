@@ -2,6 +2,7 @@
 
 mod figures;
 mod guest;
+mod history;
 pub(crate) mod instances;
 mod release;
 
@@ -20,6 +21,7 @@ pub use figures::{
     CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
 };
 pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
+pub use history::{FigureHistory, FigureIncreases};
 pub use release::{ParseReleaseError, ReleaseRef, SettingsRevision};
 
 /// An image version by name and number, written `web:3`.

@@ -60,6 +60,7 @@ mod rollout;
 mod rollout_control;
 mod rollout_start;
 mod run;
+mod scaling;
 mod scan;
 mod secret_values;
 mod secrets;
@@ -130,6 +131,7 @@ pub use rollout_start::{ByHand, PlanId, WAY_BACK};
 pub use run::{
     FleetProgress, Run, RunPhase, RunRecord, RunStage, StageKind, StageOutput, StageState,
 };
+pub use scaling::{ScaleCause, ScaleFleet, ScalingRecord, SizeChange};
 pub use scan::{BRANCH_BYTES_MAX, BranchListing, BranchScan, ScanReport, overlong_branch};
 pub use secret_values::{
     SecretScope, SecretUpkeep, SecretVersionId, StoreSecret, VaultOrigin, VaultStatus,

@@ -20,6 +20,7 @@
 
 pub mod admission;
 pub mod artifact;
+pub mod autoscale;
 pub mod azure;
 pub mod bake;
 pub mod budget;

@@ -19,6 +19,7 @@ mod local;
 mod policy;
 mod remote;
 mod repository;
+mod scale;
 mod settings;
 mod team;
 
@@ -32,5 +33,6 @@ pub use local::LocalInstances;
 pub use policy::*;
 pub use remote::{LfsLogin, RemoteAccess};
 pub use repository::*;
+pub use scale::{MetricsEndpoint, ScalePolicy, ScaleQuery, ScheduledSize};
 pub use settings::{FleetSettings, SettingValue};
 pub use team::*;

@@ -10,6 +10,7 @@
 //! after a crash. [`forecast`] runs the same planner to completion, so a preview matches an
 //! undisturbed rollout. [`check`] independently validates such a plan.
 
+mod analysis;
 mod check;
 mod compare;
 mod forecast;
@@ -25,6 +26,7 @@ mod unhealthy;
 mod waits;
 mod window;
 
+pub use analysis::{CanaryEvidence, judge_canary};
 pub use check::check;
 pub use compare::{CanaryComparison, FLOOR, SampleCounts, compare};
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
@@ -34,6 +36,7 @@ pub use quota::{early_deletions, shortage};
 pub use readiness::obstacles;
 pub use unhealthy::{ReplacementInput, UnhealthyInstances};
 pub use waits::{RolloutWait, WaitContext};
+pub(crate) use window::is_window_open;
 pub use window::windows;
 
 pub use crate::fleet::instances::{instance_names, spare_names, spares_max, unavailable};

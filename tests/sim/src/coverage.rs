@@ -262,6 +262,7 @@ const COMMANDS: &[&str] = &[
     "RecordGallery",
     "ApplyHeld",
     "DeleteFleetSecret",
+    "ScaleFleet",
 ];
 
 /// The name of a kind of command.

@@ -100,7 +100,7 @@ impl<'a> GateQuery<'a> {
                     "this worker reaches no Log Analytics; configure [azure]".to_owned(),
                 ),
             }),
-            RolloutGate::Compare(gate) => self.sides(gate).await,
+            RolloutGate::Compare(gate) => self.sides(gate, gate.queries()?).await,
             RolloutGate::Webhook(gate) => self.webhook(gate).await,
             RolloutGate::Http(_)
             | RolloutGate::LogErrors(_)
@@ -133,15 +133,19 @@ impl<'a> GateQuery<'a> {
         }
     }
 
-    async fn sides(&self, gate: &CompareGate) -> GateResult {
+    async fn sides(
+        &self,
+        gate: &CompareGate,
+        (errors, requests): (&String, &String),
+    ) -> GateResult {
         if self.old.is_empty() {
             return GateResult::Alone;
         }
         let (old_errors, old, new_errors, new) = futures_util::future::join4(
-            self.query(gate.url.as_ref(), &gate.errors, &self.old),
-            self.query(gate.url.as_ref(), &gate.requests, &self.old),
-            self.query(gate.url.as_ref(), &gate.errors, &self.new),
-            self.query(gate.url.as_ref(), &gate.requests, &self.new),
+            self.query(gate.url.as_ref(), errors, &self.old),
+            self.query(gate.url.as_ref(), requests, &self.old),
+            self.query(gate.url.as_ref(), errors, &self.new),
+            self.query(gate.url.as_ref(), requests, &self.new),
         )
         .await;
         GateResult::Sides([old_errors, old, new_errors, new])
@@ -432,10 +436,9 @@ mod tests {
     #[test]
     fn a_comparison_counts_from_the_first_look_and_its_answer_stands() {
         let gate = RolloutGate::Compare(CompareGate {
-            url: None,
-            errors: "e".to_owned(),
-            requests: "r".to_owned(),
-            floor: None,
+            errors: Some("e".to_owned()),
+            requests: Some("r".to_owned()),
+            ..CompareGate::default()
         });
         let mut memory = GateHistory::new(second(0));
         let mut ask = |counts: [f64; 4]| {

@@ -62,10 +62,12 @@ pub(super) async fn find_concerns(
             // An error metric may not exist yet, but a near miss of another name is still a typo.
             let (url, queries) = match gate {
                 RolloutGate::Prometheus(gate) => (&gate.url, vec![(&gate.query, true)]),
-                RolloutGate::Compare(gate) => (
-                    &gate.url,
-                    vec![(&gate.requests, true), (&gate.errors, false)],
-                ),
+                RolloutGate::Compare(gate) => match gate.queries() {
+                    Some((errors, requests)) => {
+                        (&gate.url, vec![(requests, true), (errors, false)])
+                    }
+                    None => continue,
+                },
                 _ => continue,
             };
             let Some(server) = PrometheusServer::select(url.as_deref(), usual) else {

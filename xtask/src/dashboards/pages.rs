@@ -259,6 +259,26 @@ fn rollouts() -> Dashboard {
                 ],
             ),
             row(
+                "Releases",
+                vec![
+                    DashboardPanel::lines("CPU", PanelUnit::Count, "Cores per instance of each release.")
+                        .with_query("sum by (fleet, release) (rate(oast_release_cpu_seconds_total{team=~\"$team\"}[$__rate_interval])) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                    DashboardPanel::lines("Memory", PanelUnit::Bytes, "Memory per instance of each release, without the page cache.")
+                        .with_query("sum by (fleet, release) (oast_release_memory_bytes{team=~\"$team\"}) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                    DashboardPanel::lines("Crashes per hour", PanelUnit::Count, "Restarts and OOM kills in the hour before each point.")
+                        .with_query("sum by (fleet, release) (increase(oast_release_restarts_total{team=~\"$team\"}[1h])) or vector(0)", "{{fleet}} {{release}} restarts")
+                        .with_query("sum by (fleet, release) (increase(oast_release_oom_kills_total{team=~\"$team\"}[1h])) or vector(0)", "{{fleet}} {{release}} OOM kills"),
+                    DashboardPanel::lines("Error lines", PanelUnit::PerSecond, "Log lines that report an error.")
+                        .with_query("sum by (fleet, release) (rate(oast_release_error_lines_total{team=~\"$team\"}[$__rate_interval])) or vector(0)", "{{fleet}} {{release}}"),
+                    DashboardPanel::lines("Failed requests", PanelUnit::Ratio, "Share of the requests that failed, for fleets with `metrics`.")
+                        .with_query("sum by (fleet, release) (rate(oast_release_request_errors_total{team=~\"$team\"}[$__rate_interval])) / (sum by (fleet, release) (rate(oast_release_requests_total{team=~\"$team\"}[$__rate_interval])) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                    DashboardPanel::lines("Autoscaling", PanelUnit::Count, "Size, demand and maximum of each fleet with `scale`.")
+                        .with_query("sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\"} and oast_fleet_max_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} size")
+                        .with_query("sum by (fleet) (oast_fleet_demand_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} demand")
+                        .with_query("sum by (fleet) (oast_fleet_max_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} maximum"),
+                ],
+            ),
+            row(
                 "Rollouts",
                 vec![
                     DashboardPanel::lines("Open", PanelUnit::Count, "Rollouts that have not ended, by state.")

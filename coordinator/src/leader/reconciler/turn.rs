@@ -37,6 +37,7 @@ impl LeaderReconciler {
         let pools = self.size_pools(look.view, time, look.now);
         let ready = self.grant(look.view, time);
         let expiry = self.expire(look.view, look.now);
+        self.scale_fleets(look.view, (time, look.wall), look.now);
         let fleets = self.reconcile(look.view, time, look.wall);
         self.assign_watches(look.view);
         self.expire_versions(look.view, look.now);

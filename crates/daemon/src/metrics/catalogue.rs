@@ -250,7 +250,31 @@ catalogue! {
     FleetServing = Gauge, "oast_fleet_serving_instances", ["team", "fleet"],
         "Instances that are healthy and in rotation; absent while the fleet is not observed.";
     FleetDesired = Gauge, "oast_fleet_desired_instances", ["team", "fleet"],
-        "Instances that the fleet declares.";
+        "Instances that the fleet declares, or to which it has scaled.";
+    FleetMinInstances = Gauge, "oast_fleet_min_instances", ["team", "fleet"],
+        "The least instances of a fleet with `scale`.";
+    FleetMaxInstances = Gauge, "oast_fleet_max_instances", ["team", "fleet"],
+        "The most instances of a fleet with `scale`.";
+    FleetDemand = Gauge, "oast_fleet_demand_instances", ["team", "fleet"],
+        "Instances that a fleet with `scale` needs, which can exceed its maximum; absent while unknown.";
+    FleetDemandKnown = Gauge, "oast_fleet_demand_known", ["team", "fleet"],
+        "1 if the demand of a fleet with `scale` is known, and 0 while it holds its size for lack of measurements.";
+    ReleaseInstances = Gauge, "oast_release_instances", ["team", "fleet", "release"],
+        "Instances of a release whose guest daemon reports. A fleet exports its four latest releases at most.";
+    ReleaseMemory = Gauge, "oast_release_memory_bytes", ["team", "fleet", "release"],
+        "Memory of a release's services on all instances, without the page cache.";
+    ReleaseCpu = Counter, "oast_release_cpu_seconds_total", ["team", "fleet", "release"],
+        "CPU time of a release's services.";
+    ReleaseRestarts = Counter, "oast_release_restarts_total", ["team", "fleet", "release"],
+        "Unexpected exits of a release's services.";
+    ReleaseOomKills = Counter, "oast_release_oom_kills_total", ["team", "fleet", "release"],
+        "Processes of a release's services that were killed for lack of memory.";
+    ReleaseErrorLines = Counter, "oast_release_error_lines_total", ["team", "fleet", "release"],
+        "Log lines of a release's services that report an error.";
+    ReleaseRequests = Counter, "oast_release_requests_total", ["team", "fleet", "release"],
+        "Requests that a release counted at its fleet's `metrics` endpoint.";
+    ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
+        "Failed requests that a release counted at its fleet's `metrics` endpoint.";
     RolloutSeconds = Histogram(LONG), "oast_rollout_duration_seconds", ["outcome"],
         "Duration of a rollout from start to end.";
     PolicyOverrides = Counter, "oast_rollout_policy_overrides_total", ["team"],

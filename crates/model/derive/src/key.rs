@@ -6,7 +6,7 @@ use syn::{Attribute, Error, Field, GenericArgument, Ident, PathArguments, Result
 
 use crate::attributes::{AttributeOptions, call_hook, description, lower_words};
 
-const FIELD_OPTIONS: &str = "format name default required required_if only_if omit short extend \
+const FIELD_OPTIONS: &str = "format name alias default required required_if only_if omit short extend \
     read print schema visit skip flatten";
 
 /// The code for each of the four operations on a value, a key or a map.
@@ -153,8 +153,15 @@ fn key_code(name: &Ident, ty: &Type, text: &str, options: &AttributeOptions) -> 
         Some(needed) => quote!(if #needed { map.missing(#key); None } else { Some(#default) }),
         None => quote!(Some(#default)),
     };
+    let (enter, describe_alias) = match options.value("alias") {
+        Some(alias) => (
+            quote!(map.enter_either(#key, #alias)),
+            quote!(map.alias(#key, #alias);),
+        ),
+        None => (quote!(map.enter(#key)), quote!()),
+    };
     read = quote! {
-        match map.enter(#key) {
+        match #enter {
             Some(value) => { let value = #read; map.reader.leave(); value }
             None => #absent,
         }
@@ -184,6 +191,7 @@ fn key_code(name: &Ident, ty: &Type, text: &str, options: &AttributeOptions) -> 
             let value = #schema;
             map.key(#key, #text, #required, value);
             #describe_default
+            #describe_alias
         }),
         visit: quote!(if let Some(value) = #present { let key_path = #key_path; #visit; }),
     }

@@ -38,20 +38,25 @@ pub fn spare_names(fleet: &FleetSpec, strategy: &RolloutStrategy) -> Vec<Instanc
 }
 
 /// A fleet's surge instances with their sets. They are numbered after the regular instances and
-/// distributed round-robin over the sets.
+/// distributed round-robin over the sets. With `scale`, their names and order follow `maxCount`, so
+/// that a scale-out during a rollout neither takes nor moves them.
 pub(crate) fn spares<'f>(
     fleet: &'f FleetSpec,
     strategy: &RolloutStrategy,
     total: NonZeroU32,
 ) -> impl Iterator<Item = (&'f ScaleSet, InstanceName)> {
     let wanted = usize::try_from(spares_max(strategy, total)).unwrap_or(usize::MAX);
+    let scales = fleet.scale.is_some();
+    let first = move |set: &ScaleSet| if scales { set.bounds().most } else { set.count };
+    let is_twin = strategy.blue_green;
+    let width = move |set: &ScaleSet| if is_twin { set.count } else { first(set) };
     let rounds = match wanted {
         0 => 0,
-        _ => fleet.sets.iter().map(|set| set.count).max().unwrap_or(0),
+        _ => fleet.sets.iter().map(width).max().unwrap_or(0),
     };
-    let beside = |round: u32| {
-        let sets = fleet.sets.iter().filter(move |set| round < set.count);
-        sets.filter_map(move |set| Some((set, name(set, set.count + round)?)))
+    let beside = move |round: u32| {
+        let sets = fleet.sets.iter().filter(move |set| round < width(set));
+        sets.filter_map(move |set| Some((set, name(set, first(set) + round)?)))
     };
     (0..rounds).flat_map(beside).take(wanted)
 }

@@ -203,6 +203,24 @@ impl<'r> MapReader<'r> {
         Some(value)
     }
 
+    /// Like [`Self::enter`], for a key with two names.
+    pub(crate) fn enter_either(
+        &mut self,
+        key: &'static str,
+        alias: &'static str,
+    ) -> Option<&'r YamlNode> {
+        let Some(value) = self.node.get(alias) else {
+            return self.enter(key);
+        };
+        if self.has(key) {
+            let message = format!("`{alias}` is another name for `{key}`");
+            let (code, hint) = (DiagnosticCode::Contradiction, format!("remove `{alias}`"));
+            self.reader.error_hint(code, value.place, message, hint);
+        }
+        self.known.push(key);
+        self.enter(alias)
+    }
+
     /// Records that a required key is absent. It is reported unless it turns out to be misspelled.
     pub(crate) fn missing(&mut self, key: &'static str) {
         self.missing.push(key);

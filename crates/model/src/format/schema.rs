@@ -85,6 +85,13 @@ impl<'d> MapSchema<'d> {
         }
     }
 
+    /// Describes another name of a key that is already described.
+    pub(crate) fn alias(&mut self, key: &str, alias: &str) {
+        let mut schema = self.properties[key].clone();
+        schema["description"] = format!("Another name for `{key}`.").into();
+        self.properties.insert(alias.to_owned(), schema);
+    }
+
     /// Appends a scalar default to the description of a key.
     pub(crate) fn describe_default(&mut self, key: &str, default: JsonValue) {
         let default = match default {

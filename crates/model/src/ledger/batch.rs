@@ -566,6 +566,9 @@ pub(super) fn repair_done(
     }
     if let Some(fleet) = ledger.fleets.get_mut(name) {
         fleet.repairs.retain(|repair| *repair != task);
+        if fleet.repairs.is_empty() {
+            fleet.scaling.growing_from = None;
+        }
     }
     ledger.tasks.remove(&task);
     revisions::collect_unused(ledger, name);

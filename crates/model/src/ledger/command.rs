@@ -468,6 +468,9 @@ pub enum Command {
         /// The secret's name.
         name: SecretName,
     },
+    /// Resizes a fleet with `scale`. Proposed by the leader. Since cluster version 4, so no member of
+    /// an earlier version receives it.
+    ScaleFleet(Box<super::ScaleFleet>),
 }
 
 /// Starts a run.
@@ -615,6 +618,7 @@ impl Command {
             Command::RecordGallery => 53,
             Command::ApplyHeld { .. } => 54,
             Command::DeleteFleetSecret { .. } => 55,
+            Command::ScaleFleet(_) => 56,
         }
     }
 
@@ -702,7 +706,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 55;
+    pub const LAST_KIND: u32 = 56;
 }
 
 /// The result of an accepted command.

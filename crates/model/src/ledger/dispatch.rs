@@ -280,6 +280,10 @@ impl Ledger {
             Command::DeleteChannel { image, channel } => {
                 retire::delete_channel(self, who, &image, &channel)
             }
+            Command::ScaleFleet(order) => {
+                self.require_leader(who)?;
+                super::scaling::scale(self, cx, *order)
+            }
             Command::ResizeSet {
                 fleet,
                 set,

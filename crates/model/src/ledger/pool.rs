@@ -1,7 +1,7 @@
 //! Worker fleets, whose scale sets grow and shrink with the queue.
 //!
 //! ```text
-//! file: count: 1, most: 20  --> a set of 1 to 20 instances, initially 1
+//! file: count: 1, maxCount: 20  --> a set of 1 to 20 instances, initially 1
 //! ResizeSet (by the leader) --> a new size in that range; the planner adds or removes instances
 //! the same file reapplied   --> the size is unchanged
 //! ```
@@ -56,9 +56,12 @@ impl FleetRecord {
 
 /// Preserves the autoscaled sizes of a redeclared fleet's sets, within their new bounds.
 pub(super) fn carry_over(before: &FleetSpec, spec: &mut FleetSpec) {
+    // A service that begins to scale starts from the size at which it carries its load.
+    let keeps_fixed = spec.scale.is_some();
     for set in &mut spec.sets {
         let old = before.sets.iter().find(|old| old.name == set.name);
-        if let (Some(reach), Some(old)) = (set.reach, old.filter(|old| old.reach.is_some())) {
+        let old = old.filter(|old| old.reach.is_some() || keeps_fixed);
+        if let (Some(reach), Some(old)) = (set.reach, old) {
             // Avoid `clamp`, which panics if the bounds are reversed.
             set.count = old.count.min(reach.most).max(reach.least);
         }
@@ -81,6 +84,10 @@ pub(super) fn resize(
         })?;
     if fleet.generation != generation {
         let why = format!("fleet `{name}` changed since its queue was looked at");
+        return Err(CommandRejection::WrongState(why));
+    }
+    if fleet.spec.scale.is_some() {
+        let why = format!("fleet `{name}` is not a fleet of workers");
         return Err(CommandRejection::WrongState(why));
     }
     let overtime = fleet.overtime(cx.now);

@@ -16,6 +16,7 @@ use super::revisions::{self, FleetReleases};
 use super::rollout::{Rollout, RolloutPhase, RolloutRequest};
 use super::rollout_control::OperatorStamp;
 use super::rollout_start::{WAY_BACK, WELL_MAX};
+use super::scaling::{self, ScalingRecord};
 use super::scan::BranchListing;
 use super::team_start::{self, TeamStart};
 use super::unreleased::UnreleasedLease;
@@ -140,6 +141,9 @@ pub struct FleetRecord {
     /// Machine time above the minimum size, as of the last change.
     #[serde(default, skip_serializing_if = "is_default")]
     pub overtime: PoolOvertime,
+    /// How it came to its size, if it has `scale`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub scaling: ScalingRecord,
     /// The last automatic replacement, if it did not make its instances healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_replacement: Option<FailedReplacement>,
@@ -457,6 +461,7 @@ fn apply_fleet(
                 well: Vec::new(),
                 holdovers: Vec::new(),
                 overtime: PoolOvertime::default(),
+                scaling: ScalingRecord::default(),
                 failed_replacement: None,
                 on_failure: OnFailure::default(),
                 track: FleetTrackRecord::default(),
@@ -482,7 +487,9 @@ fn apply_fleet(
             if before.spec.workers.is_some() {
                 before.overtime = before.overtime(cx.now);
             }
+            let size = before.total();
             before.spec = spec;
+            scaling::redeclared(before, size, cx.now);
             before.revision += 1;
             // Reject batches that were planned for the old spec.
             before.generation += 1;

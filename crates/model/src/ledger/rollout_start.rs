@@ -143,6 +143,9 @@ pub(super) fn request(
     {
         return Err(CommandRejection::Forbidden(problem));
     }
+    if let Some(problem) = unmeasured_version(ledger, fleet, &wanted) {
+        return Err(CommandRejection::Forbidden(problem));
+    }
     // Manual rollouts use the last run's policy, which may be older than the fleet's declaration.
     if ledger.has(Feature::WaveChecks)
         && wanted.run.is_some()
@@ -166,6 +169,24 @@ pub(super) fn request(
         replace_queued(ledger, cx, name, None);
     }
     Ok(Some(id))
+}
+
+/// Why a run's version gives the gate `compare: {}` nothing to measure.
+fn unmeasured_version(
+    ledger: &Ledger,
+    fleet: &FleetRecord,
+    wanted: &RolloutRequest,
+) -> Option<String> {
+    let own = fleet.policy().into_iter().flat_map(|policy| &policy.gates);
+    let is_compared = own.chain(&wanted.gates).any(
+        |gate| matches!(gate, crate::pipeline::RolloutGate::Compare(gate) if gate.is_built_in),
+    );
+    (is_compared && wanted.run.is_some() && !ledger.has_daemon(&wanted.version)).then(|| {
+        format!(
+            "the gate `compare` of fleet `{}` measures services, but {} has none: add `app.services` to the pipeline, or give the gate `errors` and `requests`",
+            fleet.spec.name, wanted.version
+        )
+    })
 }
 
 fn check_not_barred(fleet: &FleetRecord, version: &VersionRef) -> Result<(), CommandRejection> {

@@ -43,6 +43,11 @@ pub(super) fn begin(
             "fleet `{name}` has a rollout in progress: abort it, or wait until it ends"
         )));
     }
+    if fleet.good.is_some() && fleet.total() > 0 && fleet.spec.scale.is_some() {
+        return Err(CommandRejection::WrongState(format!(
+            "fleet `{name}` still has instances: remove `scale` and `maxCount`, and set the count of its sets to 0 first"
+        )));
+    }
     if fleet.good.is_some() && fleet.total() > 0 {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{name}` still has instances: set the count of its sets to 0 first"

@@ -51,6 +51,7 @@ mod replaced;
 mod requests;
 mod revoked;
 mod rollbacks;
+mod scaling;
 mod secret_values;
 mod service_health;
 mod stages;
@@ -216,6 +217,8 @@ fn fleet(count: u32) -> resource::FleetSpec {
         services: Vec::new(),
         azure: None,
         workers: None,
+        scale: None,
+        metrics: None,
         local: None,
         rollout: None,
     }

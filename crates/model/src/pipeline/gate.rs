@@ -39,8 +39,8 @@ pub enum RolloutGate {
     #[key(LogAnalyticsKeys::FORMAT)]
     #[since(Feature::ExtendedGates)]
     LogAnalytics(MetricGate),
-    /// Compares the error rates of the new and the old version until a doubling would be detected.
-    /// At a 1% error rate this takes about 4,500 requests on each side.
+    /// Compares the batch with the old release by crashes, errors, CPU and memory. With `errors`
+    /// and `requests`, it compares these Prometheus counters instead.
     #[since(Feature::ExtendedGates)]
     Compare(CompareGate),
     /// Posts the fleet, version and instances as JSON to your service. Status 200 or 204 passes. 4xx
@@ -231,27 +231,106 @@ fn read_at_least(
     Some(number)
 }
 
-/// Two queries that compare a batch with the instances on the previous version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
-#[keys(what = "a comparison", schema = "CompareGate")]
+/// A comparison of a batch with the instances of the previous release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
+#[keys(what = "a comparison", schema = "CompareGate", nullable, check = check_comparison)]
 pub struct CompareGate {
-    /// URL of the Prometheus server. Default: the worker's `prometheus` setting.
+    /// URL of the Prometheus server for the queries. Default: the worker's `prometheus` setting.
     #[serde(default)]
     #[key(TextRule::Web)]
     pub url: Option<String>,
     /// PromQL counter of failed requests, such as `sum(requests_total{code=~"5..",
     /// instance=~"$instances"})`.
-    #[key(TextRule::Query, read = read_compared_query)]
-    #[since(Feature::ProbeOptions, unless = has_no_names)]
-    pub errors: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(TextRule::Query, read = read_compared_query, required_if = map.has("requests"))]
+    #[since(Feature::ProbeOptions, unless = names_no_instances)]
+    pub errors: Option<String>,
     /// PromQL counter of all requests, such as `sum(requests_total{instance=~"$instances"})`.
-    #[key(TextRule::Query, read = read_compared_query)]
-    #[since(Feature::ProbeOptions, unless = has_no_names)]
-    pub requests: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(TextRule::Query, read = read_compared_query, required_if = map.has("errors"))]
+    #[since(Feature::ProbeOptions, unless = names_no_instances)]
+    pub requests: Option<String>,
     /// Error rate below which differences are ignored. Default: `0.001`.
     #[serde(default)]
     #[key(DECIMAL, read = read_error_rate)]
     pub floor: Option<Decimal>,
+    /// It has no queries, so the guest daemons measure.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(skip, read = lacks_queries)]
+    #[since(Feature::ReleaseAnalysis)]
+    pub is_built_in: bool,
+    /// Least time for which each batch is measured; a doubt triples it. Not with queries.
+    /// Default: `1m`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(
+        DurationIn(
+            "the time that releases are compared",
+            TimeSpan::from_secs(5),
+            SOAK_MAX
+        ),
+        name = "for"
+    )]
+    #[since(Feature::ReleaseAnalysis)]
+    pub period: Option<TimeSpan>,
+    /// Highest multiple of the old release's figures that passes. Not with queries. Default: `2`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(DECIMAL, read = read_ratio)]
+    #[since(Feature::ReleaseAnalysis)]
+    pub max_ratio: Option<Decimal>,
+    /// Signals that are shown but not judged. Not with queries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[since(Feature::ReleaseAnalysis)]
+    pub ignore: Vec<ComparedSignal>,
+}
+
+/// A signal that a comparison can ignore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeyword)]
+#[serde(rename_all = "snake_case")]
+#[keys(what = "a signal")]
+pub enum ComparedSignal {
+    /// CPU usage.
+    #[since(Feature::ReleaseAnalysis)]
+    Cpu,
+    /// Memory usage and its growth.
+    #[since(Feature::ReleaseAnalysis)]
+    Memory,
+    /// Error lines.
+    #[since(Feature::ReleaseAnalysis)]
+    Logs,
+    /// Failed requests.
+    #[since(Feature::ReleaseAnalysis)]
+    Requests,
+}
+
+impl CompareGate {
+    /// The queries for errors and for requests, unless the guest daemons measure.
+    pub fn queries(&self) -> Option<(&String, &String)> {
+        self.errors.as_ref().zip(self.requests.as_ref())
+    }
+}
+
+fn names_no_instances(query: &Option<String>) -> bool {
+    query.as_deref().is_none_or(has_no_names)
+}
+
+fn lacks_queries(_: &mut DocumentReader, node: &YamlNode) -> Option<bool> {
+    Some(node.get("errors").is_none() && node.get("requests").is_none())
+}
+
+fn check_comparison(reader: &mut DocumentReader, node: &YamlNode, gate: &CompareGate) {
+    let (keys, problem): (&[&str], &str) = match gate.is_built_in {
+        true => (&["url"], "needs the queries `errors` and `requests`"),
+        false => (&["for", "maxRatio", "ignore"], "does not apply to queries"),
+    };
+    for key in keys.iter().filter(|key| node.get(key).is_some()) {
+        let (message, hint) = (format!("`{key}` {problem}"), format!("remove `{key}`"));
+        reader.error_hint(
+            DiagnosticCode::Contradiction,
+            node.place_of(key),
+            message,
+            hint,
+        );
+    }
 }
 
 fn read_compared_query(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
@@ -408,13 +487,13 @@ impl From<Decimal> for String {
     }
 }
 
-const DECIMAL: CustomFormat<Decimal> = CustomFormat {
+pub(crate) const DECIMAL: CustomFormat<Decimal> = CustomFormat {
     read: read_decimal,
     print: |decimal| decimal.value().into(),
     schema: |_| json!({ "type": "number", "format": "double" }),
 };
 
-fn read_decimal(reader: &mut DocumentReader, node: &YamlNode) -> Option<Decimal> {
+pub(crate) fn read_decimal(reader: &mut DocumentReader, node: &YamlNode) -> Option<Decimal> {
     let text = reader.fixed(node, "a limit")?;
     match text.parse() {
         Ok(decimal) => Some(decimal),

@@ -8,6 +8,7 @@ use super::azure::check_fleet_options;
 use super::health::{check_health_port, check_listen_has_port};
 use super::local::read_local;
 use super::policy::check_preceding_fleet;
+use super::scale::{check_scaling, check_uniform_maximum};
 use super::settings::SERVICE_NAMES;
 use super::*;
 use crate::document::YamlValue;
@@ -19,7 +20,7 @@ use crate::units::TimeSpan;
 /// The maximum number of scale sets in a fleet.
 const SETS_MAX: usize = 64;
 /// The maximum number of instances in a scale set, which is Azure's limit.
-const INSTANCES_MAX: u32 = 1_000;
+pub(super) const INSTANCES_MAX: u32 = 1_000;
 /// The time after which an unhealthy instance is replaced, unless its fleet sets another.
 const REPLACE_AFTER: TimeSpan = TimeSpan::from_secs(5 * 60);
 /// The longest time for which open connections can delay a replacement.
@@ -36,7 +37,8 @@ const SET_NAME: NameFormat = NameFormat("a scale set's name");
 #[keys(
     what = "a fleet",
     check = check_azure_is_set(provider, azure),
-    check = check_autoscaling(workers, sets),
+    check = check_scaling(scale, workers, sets),
+    check = check_uniform_maximum(scale, azure, sets),
     check = check_fleet_options(azure, workers, sets),
     check = check_uniform(azure, workers, sets),
     check = check_worker_names(name, workers, sets),
@@ -46,8 +48,9 @@ const SET_NAME: NameFormat = NameFormat("a scale set's name");
     check = check_http_gates(serve, health, rollout),
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
-    hint("count most", "it belongs into an item of `sets`"),
     hint("env files", "it belongs inside `settings`"),
+    hint("autoscale autoscaling scaling", "the key is `scale`: `{ cpu: 60% }`"),
+    hint("count most maxCount", "it belongs into an item of `sets`"),
     hint("port", "the port that instances serve is `serve: { port: 80 }`"),
 )]
 pub struct FleetSpec {
@@ -63,6 +66,7 @@ pub struct FleetSpec {
     #[key(
         required,
         read = read_sets(provider),
+        print = print_sets(workers.is_some()),
         extend = json!({ "minItems": 1, "maxItems": SETS_MAX }),
     )]
     pub sets: Vec<ScaleSet>,
@@ -97,10 +101,19 @@ pub struct FleetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(read = read_azure(provider))]
     pub azure: Option<Box<AzureInstances>>,
-    /// Makes the instances workers of this farm. Sets with `most` scale with the task queue.
+    /// Makes the instances workers of this farm. Sets with `maxCount` scale with the task queue.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::WorkerFleets)]
     pub workers: Option<WorkerPoolSpec>,
+    /// Scales the sets between their `count` and `maxCount`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::Autoscaling)]
+    pub scale: Option<Box<ScalePolicy>>,
+    /// Endpoint at which the service counts its requests and errors, for the gate `compare` and
+    /// for metrics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::ReleaseAnalysis)]
+    pub metrics: Option<Box<MetricsEndpoint>>,
     /// Rules for rollouts to this fleet, on every path. Rollbacks and repairs follow only its
     /// `strategy`, and an administrator can override it. Default: each pipeline decides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -222,20 +235,31 @@ pub struct ScaleSet {
     #[serde(default)]
     #[key(NameFormat("a region"))]
     pub region: Option<RegionName>,
-    /// Number of instances. With `most`, the minimum number.
+    /// Number of instances. With `maxCount`, the minimum number.
     ///
     /// Autoscaling changes the stored count, and `reach` keeps the declared one.
     #[key(NumberIn("the number of instances", 0, INSTANCES_MAX), print = print_count(*reach))]
     pub count: u32,
-    /// Maximum number of instances to scale out to. Only for a fleet of workers.
+    /// Maximum number of instances to scale out to. The fleet needs `scale` or `workers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(
-        name = "most",
+        name = "maxCount",
+        alias = "most",
         read = read_most(count),
         print = print_most,
         schema = integer_between(1, INSTANCES_MAX),
     )]
     pub reach: Option<SizeRange>,
+}
+
+impl ScaleSet {
+    /// Its least and most instances, which are equal unless it scales.
+    pub fn bounds(&self) -> SizeRange {
+        self.reach.unwrap_or(SizeRange {
+            least: self.count,
+            most: self.count,
+        })
+    }
 }
 
 /// The limits within which a set scales.
@@ -271,6 +295,20 @@ fn read_sets(
     Some(sets)
 }
 
+/// Fleets of workers are printed with `most`, which released tools expect of them.
+fn print_sets(sets: &[ScaleSet], has_workers: bool) -> JsonValue {
+    let print = |set: &ScaleSet| {
+        let mut printed = ScaleSet::FORMAT.print(set);
+        if let Some(keys) = printed.as_object_mut().filter(|_| has_workers)
+            && let Some(most) = keys.shift_remove("maxCount")
+        {
+            keys.insert("most".to_owned(), most);
+        }
+        printed
+    };
+    sets.iter().map(print).collect()
+}
+
 fn read_set_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<SetName> {
     let name: SetName = SET_NAME.read(reader, node)?;
     if reader.is_repeated(name.as_str()) {
@@ -285,11 +323,12 @@ fn read_most(
     node: &YamlNode,
     count: Option<u32>,
 ) -> Option<SizeRange> {
-    let most = reader.number(node, "the most instances", 1, INSTANCES_MAX)?;
+    let most = reader.number(node, "the maximum number of instances", 1, INSTANCES_MAX)?;
     let least = count?;
     if least > most {
-        let message = "`most` is less than `count`, which a set has at least";
-        reader.error(DiagnosticCode::Contradiction, node.place, message);
+        let message = format!("the maximum of {most} instances is below the `count` of {least}");
+        let hint = "`count` is the minimum: lower it, or raise `maxCount`";
+        reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     Some(SizeRange { least, most })
 }
@@ -307,8 +346,8 @@ fn print_most(reach: &SizeRange) -> JsonValue {
 #[keys(
     what = "`workers`",
     hint(
-        "min max most count",
-        "it belongs into an item of `sets`: `count: 1, most: 20`"
+        "min max most count maxCount",
+        "it belongs into an item of `sets`: `count: 1, maxCount: 20`"
     )
 )]
 pub struct WorkerPoolSpec {
@@ -322,31 +361,6 @@ pub struct WorkerPoolSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(NumberIn("the number of hours", 1, 24 * INSTANCES_MAX))]
     pub hours: Option<u32>,
-}
-
-/// Requires `workers` and `most` to be used together.
-fn check_autoscaling(
-    reader: &mut DocumentReader,
-    fleet: &YamlNode,
-    workers: &Option<WorkerPoolSpec>,
-    sets: &[ScaleSet],
-) {
-    let workers = workers.is_some();
-    let reaches = sets.iter().any(|set| set.reach.is_some());
-    if reaches == workers {
-        return;
-    }
-    let (message, hint) = match workers {
-        true => (
-            "a fleet of workers says how many it may have at most",
-            "write `most: 20` beside the `count` of a set",
-        ),
-        false => (
-            "only a fleet of workers follows a queue",
-            "write `workers: {}` into `spec`, or leave `most` out",
-        ),
-    };
-    reader.error_hint(DiagnosticCode::Contradiction, fleet.place, message, hint);
 }
 
 fn check_worker_names(

@@ -210,6 +210,9 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
             errored: true,
         };
     }
+    if let Some(repair) = create_added_instances(situation, rollout) {
+        return repair;
+    }
     let input = SelectionInput {
         fleet: &situation.fleet.spec,
         strategy: &rollout.strategy,
@@ -562,6 +565,24 @@ fn repair_during_rollout(
     Some(repair(situation, instances.collect(), action))
 }
 
+/// Creates the instances of a scale-out on the good release before the next batch would give them the
+/// unproven one. Instances that cannot be created hold the rollout up until its progress deadline.
+fn create_added_instances(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+) -> Option<PlannerDecision> {
+    let limit = rollout.strategy.progress_deadline;
+    let until = situation.fleet.scaling.grew_at()? + limit.unwrap_or(PROGRESS_DEADLINE).duration();
+    let is_due = situation.now < until && !situation.revoked;
+    let good = situation.fleet.good.as_ref().filter(|_| is_due)?;
+    let seen = situation.seen.instances.iter().map(|seen| &seen.name);
+    let known: std::collections::BTreeSet<_> = seen.chain(situation.in_repair).collect();
+    let names = instance_names(&situation.fleet.spec);
+    let missing: Vec<InstanceName> = names.filter(|name| !known.contains(name)).collect();
+    (!missing.is_empty() && rollout.phase != RolloutPhase::RollingBack)
+        .then(|| repair(situation, missing, BatchAction::Deploy(good.clone())))
+}
+
 /// Plans repairs without a rollout, in order: restore missing, stopped or drained instances, replace
 /// unhealthy ones, move drifted ones to the good version, then delete surplus ones.
 fn plan_repair(situation: &PlannerInput<'_>) -> PlannerDecision {
@@ -653,6 +674,12 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     let budget = fleet.strategy.max_unavailable.of(total);
     if foreign.is_empty() {
         return plan_removal(situation, total.get() - budget);
+    }
+    // Drift that is only reported lasts, and must not keep a scale-in from taking effect.
+    if fleet.spec.scale.is_some()
+        && let removal @ PlannerDecision::Begin(_) = plan_removal(situation, total.get() - budget)
+    {
+        return removal;
     }
     let names: Vec<String> = foreign.iter().map(ToString::to_string).collect();
     let release = fleet.releases.good.of(good);

@@ -63,6 +63,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         well: Vec::new(),
         holdovers: Vec::new(),
         overtime: Default::default(),
+        scaling: Default::default(),
         failed_replacement: None,
         on_failure: Default::default(),
         track: Default::default(),

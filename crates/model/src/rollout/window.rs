@@ -17,6 +17,12 @@ pub fn windows(gates: &[RolloutGate], now: Timestamp) -> Vec<GateReading> {
         .collect()
 }
 
+/// Whether a window is open; `None` if it cannot be evaluated.
+pub(crate) fn is_window_open(window: &WindowGate, now: Timestamp) -> Option<bool> {
+    let outcome = evaluate_window(window, now).0;
+    (outcome != GateOutcome::Unknown).then_some(outcome == GateOutcome::Open)
+}
+
 fn read(gate: u16, window: &WindowGate, now: Timestamp) -> GateReading {
     let (outcome, measured) = evaluate_window(window, now);
     GateReading {

@@ -208,7 +208,10 @@ fn instance_conditions(
     let mut conditions = Vec::new();
     if serving + being_replaced < total {
         let reason = format!("{serving} of {total} instances in service");
+        let before = fleet.scaling.growing_from;
+        let is_growing = before.is_some_and(|before| serving + being_replaced >= before as usize);
         conditions.push(match serving {
+            _ if is_growing => StatusSummary::new("scaling", StatusLevel::Active, reason),
             0 => StatusSummary::new("down", StatusLevel::Critical, reason),
             _ => StatusSummary::new("degraded", StatusLevel::Warning, reason),
         });

@@ -219,6 +219,8 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             })
         }),
         workers: None,
+        scale: None,
+        metrics: None,
         local: None,
         rollout: None,
     })

@@ -556,6 +556,7 @@ fn everything() -> World {
     };
     world.farm(delete);
     world.farm(Command::RecordGallery);
+    super::scaling::record(&mut world);
     for _ in 0..3 {
         expiry::upload(&mut world, &expiry::text("tool", "debian-12", Some(1)));
     }

@@ -1,0 +1,231 @@
+//! Follows the cumulative figures of a fleet's instances, and derives increases, sums per release and
+//! CPU load from them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::{
+    CpuLoad, InstanceFigures, InstanceView, ObservedFleet, ReleaseFigures, ReleaseRef,
+    RequestCounts, SettingsRevision,
+};
+use crate::names::InstanceName;
+use crate::resource::ScalePolicy;
+
+/// An instance without a new sample for this long is not measured.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The number of samples kept per CPU window.
+const CPU_SAMPLES: u64 = 16;
+/// A release without instances keeps its sums this long, so that a scrape still finds its crash.
+const RELEASE_MEMORY: Duration = Duration::from_secs(10 * 60);
+/// The most releases that a fleet reports. It bounds the labels of metrics.
+const RELEASES_MAX: usize = 4;
+
+/// The figures of each reporting instance, with counters reduced to their increase since the previous
+/// call of [`FigureHistory::record`]. `uptime_ms` is the time that the increase covers.
+pub type FigureIncreases = BTreeMap<InstanceName, InstanceFigures>;
+
+/// One boot of one instance.
+#[derive(Debug)]
+struct InstanceTrack {
+    release: ReleaseRef,
+    replaced: u32,
+    /// Its request counters are the last that could be read.
+    last: InstanceFigures,
+    advanced_at: Duration,
+    /// Uptime and CPU time, since it began to serve and over little more than the window.
+    cpu: VecDeque<(u64, u64)>,
+}
+
+/// The figures of one fleet over time.
+#[derive(Debug, Default)]
+pub struct FigureHistory {
+    /// The time of the first call.
+    began: Option<Duration>,
+    instances: BTreeMap<InstanceName, InstanceTrack>,
+    /// Each release's sums, and when it last had an instance.
+    releases: BTreeMap<ReleaseRef, (ReleaseFigures, Duration)>,
+    /// The instances in the latest increases.
+    reporting: BTreeSet<InstanceName>,
+}
+
+impl FigureHistory {
+    /// Records an observation at a monotonic time.
+    pub fn record(
+        &mut self,
+        now: Duration,
+        seen: &ObservedFleet,
+        scale: Option<&ScalePolicy>,
+    ) -> FigureIncreases {
+        let watched = now.saturating_sub(*self.began.get_or_insert(now));
+        let mut known = std::mem::take(&mut self.instances);
+        let mut increases = FigureIncreases::new();
+        for (sums, _) in self.releases.values_mut() {
+            (sums.instances, sums.memory_bytes) = (0, 0);
+        }
+        for view in &seen.instances {
+            let before = known.remove(&view.name);
+            let Some((release, figures)) = current_figures(view) else {
+                // The counters go on when the daemon is reached again.
+                self.instances
+                    .extend(before.map(|track| (view.name.clone(), track)));
+                continue;
+            };
+            let is_same_boot = |track: &InstanceTrack| {
+                (&track.release, track.replaced) == (&release, view.replaced)
+                    && track.last.uptime_ms <= figures.uptime_ms
+            };
+            let mut track = before.filter(is_same_boot).unwrap_or_else(|| {
+                // What happened before the watch began was counted by an earlier one.
+                let last = match Duration::from_millis(figures.uptime_ms) <= watched {
+                    true => InstanceFigures::default(),
+                    false => figures.clone(),
+                };
+                InstanceTrack {
+                    release,
+                    replaced: view.replaced,
+                    last,
+                    advanced_at: now,
+                    cpu: VecDeque::new(),
+                }
+            });
+            let increase = track.advance(now, figures);
+            track.sample_cpu(view, scale);
+            if now.saturating_sub(track.advanced_at) < SILENCE_MAX {
+                self.add_to_release(now, &track.release, &increase);
+                increases.insert(view.name.clone(), increase);
+            }
+            self.instances.insert(view.name.clone(), track);
+        }
+        self.forget_releases(now);
+        self.reporting = increases.keys().cloned().collect();
+        increases
+    }
+
+    fn add_to_release(&mut self, now: Duration, release: &ReleaseRef, increase: &InstanceFigures) {
+        let (sums, seen_at) = self.releases.entry(release.clone()).or_default();
+        *seen_at = now;
+        // An instance's own processes can falsify its figures, so no sum may overflow.
+        let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
+        sums.instances += 1;
+        add(&mut sums.memory_bytes, increase.memory_bytes);
+        add(&mut sums.cpu_ms, increase.cpu_ms);
+        add(&mut sums.restarts, increase.restarts);
+        add(&mut sums.oom_kills, increase.oom_kills);
+        add(&mut sums.error_lines, increase.error_lines);
+        if let Some(counts) = increase.requests {
+            let sums = sums.requests.get_or_insert_default();
+            add(&mut sums.total, counts.total);
+            add(&mut sums.errors, counts.errors);
+        }
+    }
+
+    fn forget_releases(&mut self, now: Duration) {
+        self.releases
+            .retain(|_, (_, seen_at)| now.saturating_sub(*seen_at) < RELEASE_MEMORY);
+        while self.releases.len() > RELEASES_MAX {
+            let releases = self.releases.iter();
+            let least = releases.min_by_key(|(_, (sums, seen_at))| (*seen_at, sums.instances));
+            let least = least.map(|(release, _)| release.clone());
+            self.releases.remove(&least.expect("it is not empty"));
+        }
+    }
+
+    /// The sums of the releases that run or recently ran.
+    pub fn releases(&self) -> Vec<ReleaseFigures> {
+        let named =
+            |(release, (sums, _)): (&ReleaseRef, &(ReleaseFigures, Duration))| ReleaseFigures {
+                release: release.to_string(),
+                ..sums.clone()
+            };
+        self.releases.iter().map(named).collect()
+    }
+
+    /// The CPU usage of the instances that were sampled for a whole window.
+    pub fn cpu_load(&self, scale: &ScalePolicy) -> Option<CpuLoad> {
+        let mut load = CpuLoad::default();
+        let tracks = self.reporting.iter().map(|name| &self.instances[name]);
+        for usage in tracks.filter_map(|track| track.cpu_usage(scale)) {
+            load.instances += 1;
+            load.thousandths += usage;
+        }
+        (load.instances > 0).then_some(load)
+    }
+}
+
+fn current_figures(view: &InstanceView) -> Option<(ReleaseRef, &InstanceFigures)> {
+    let guest = view.guest.as_ref();
+    let guest = guest.filter(|guest| guest.unreachable.is_none())?;
+    let release = ReleaseRef {
+        version: view.version.clone()?,
+        revision: SettingsRevision(guest.revision?),
+    };
+    Some((release, guest.figures.as_ref()?))
+}
+
+impl InstanceTrack {
+    fn advance(&mut self, now: Duration, figures: &InstanceFigures) -> InstanceFigures {
+        let last = std::mem::replace(&mut self.last, figures.clone());
+        self.last.requests = figures.requests.or(last.requests);
+        if figures.uptime_ms > last.uptime_ms {
+            self.advanced_at = now;
+        }
+        let requests = figures.requests.map(|counts| match last.requests {
+            Some(before) if before.total <= counts.total => RequestCounts {
+                total: counts.total - before.total,
+                errors: counts.errors.saturating_sub(before.errors),
+            },
+            // The service has restarted.
+            Some(_) => counts,
+            // A first reading may cover a long time, unless the boot has only begun.
+            None if last.uptime_ms == 0 => counts,
+            None => RequestCounts::default(),
+        });
+        InstanceFigures {
+            uptime_ms: figures.uptime_ms.saturating_sub(last.uptime_ms),
+            cpu_ms: figures.cpu_ms.saturating_sub(last.cpu_ms),
+            restarts: figures.restarts.saturating_sub(last.restarts),
+            oom_kills: figures.oom_kills.saturating_sub(last.oom_kills),
+            error_lines: figures.error_lines.saturating_sub(last.error_lines),
+            requests,
+            ..figures.clone()
+        }
+    }
+
+    /// An instance that has served stays measured while it is unhealthy, because overload may be why.
+    fn sample_cpu(&mut self, view: &InstanceView, scale: Option<&ScalePolicy>) {
+        let is_measured = view.available() || (!view.healthy && !self.cpu.is_empty());
+        let uptime = self.last.uptime_ms;
+        let is_warm = |scale: &&ScalePolicy| uptime >= scale.warmup.as_millis();
+        let Some(scale) = scale.filter(is_warm).filter(|_| is_measured) else {
+            return self.cpu.clear();
+        };
+        let window = scale.window.as_millis();
+        let age = |sample: &(u64, u64)| uptime.saturating_sub(sample.0);
+        if self
+            .cpu
+            .back()
+            .is_none_or(|last| age(last) > window / CPU_SAMPLES)
+        {
+            self.cpu.push_back((uptime, self.last.cpu_ms));
+        }
+        while self.cpu.get(1).is_some_and(|next| age(next) >= window) {
+            self.cpu.pop_front();
+        }
+    }
+
+    /// In thousandths of the instance's CPU.
+    fn cpu_usage(&self, scale: &ScalePolicy) -> Option<u64> {
+        let (since, used_before) = *self.cpu.front()?;
+        let span = self.last.uptime_ms.saturating_sub(since);
+        if span < scale.window.as_millis() {
+            return None;
+        }
+        let used = self.last.cpu_ms.saturating_sub(used_before);
+        let available = span.saturating_mul(u64::from(self.last.millicores));
+        Some(
+            used.saturating_mul(1_000_000)
+                .checked_div(available)?
+                .min(1_000),
+        )
+    }
+}

@@ -1,0 +1,119 @@
+//! Decides the gate `compare: {}` from what the guest daemons measure.
+//!
+//! ```text
+//! 0          for/4                     for                             3 x for
+//! |-- warm-up --|-- clearly worse fails --|-- passes, unless in doubt --|-- doubt passes --> soak ends
+//! ```
+//!
+//! Crashes count from the start. Every other signal must persist before it fails a batch, because a
+//! new instance differs from old ones for harmless reasons: it compiles, fills caches and opens
+//! connections. See docs/decisions/0078-analysis-and-autoscaling.md.
+
+mod evidence;
+mod signals;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use crate::fleet::GateOutcome;
+use crate::pipeline::{CompareGate, ComparedSignal, Decimal};
+pub use evidence::CanaryEvidence;
+use evidence::SideCounts;
+use signals::{SignalVerdict, Thresholds};
+
+/// The default of `for`.
+const PERIOD: Duration = Duration::from_secs(60);
+/// The default of `maxRatio`.
+const MAX_RATIO: f64 = 2.0;
+/// A doubt extends the observation to this many periods.
+const PERIODS_IN_DOUBT: u32 = 3;
+
+fn period_of(gate: &CompareGate) -> Duration {
+    gate.period.map_or(PERIOD, |period| period.duration())
+}
+
+/// Judges a batch against the old release, and describes what was measured. A failure is final.
+pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutcome, String) {
+    let period = period_of(gate);
+    let limits = Thresholds {
+        period,
+        ratio: gate.max_ratio.as_ref().map_or(MAX_RATIO, Decimal::value),
+        floor: gate.floor.as_ref().map_or(super::FLOOR, Decimal::value),
+        is_overdue: evidence.elapsed >= period * PERIODS_IN_DOUBT,
+    };
+    let is_judged = |signal: ComparedSignal| !gate.ignore.contains(&signal);
+    let others = [
+        (
+            ComparedSignal::Requests,
+            signals::requests(evidence, &limits),
+        ),
+        (
+            ComparedSignal::Logs,
+            signals::error_lines(evidence, &limits),
+        ),
+        (ComparedSignal::Memory, signals::memory(evidence, &limits)),
+        (ComparedSignal::Cpu, signals::cpu(evidence, &limits)),
+    ];
+    let others = others.into_iter().filter(|(signal, _)| is_judged(*signal));
+    let mut verdicts = vec![signals::crashes(evidence, &limits)];
+    verdicts.extend(others.map(|(_, verdict)| verdict));
+    let worse = verdicts.iter().find_map(SignalVerdict::worse);
+    let doubt = verdicts.iter().find_map(SignalVerdict::doubt);
+    let scrape_error = evidence.scrape_error.as_ref();
+    let scrape_error = scrape_error.filter(|_| is_judged(ComparedSignal::Requests));
+    let (outcome, summary) = match (worse, evidence.silence.as_ref().or(scrape_error), doubt) {
+        (Some(worse), ..) => (GateOutcome::Shut, worse.to_owned()),
+        (None, Some(missing), _) => (GateOutcome::Unknown, missing.clone()),
+        _ if evidence.elapsed < period => (
+            GateOutcome::Unknown,
+            format!("measuring for {}s", period.as_secs()),
+        ),
+        (None, None, Some(doubt)) => (GateOutcome::Unknown, format!("measuring longer: {doubt}")),
+        (None, None, None) if evidence.has_baseline(period) => (
+            GateOutcome::Open,
+            "no worse than the old release".to_owned(),
+        ),
+        (None, None, None) => (
+            GateOutcome::Open,
+            "no crash, and no old release to compare with".to_owned(),
+        ),
+    };
+    (outcome, format!("{summary}{}", describe(evidence, period)))
+}
+
+/// The figures of both sides: crashes over the whole time, the rest after the warm-up.
+fn describe(evidence: &CanaryEvidence, period: Duration) -> String {
+    let [all_new, all_old] = evidence.since(Duration::ZERO);
+    let [new, old] = match evidence.elapsed > period / 2 {
+        true => evidence.after_warmup(period),
+        false => [all_new, all_old],
+    };
+    let side = |name: &str, counts: &SideCounts, all: &SideCounts, memory: u64| {
+        let cores = counts.millicores()? / 1000.0;
+        let requests = match counts.has_requests {
+            true => format!(
+                ", {} of {} requests failed",
+                counts.failures.sum, counts.requests
+            ),
+            false => String::new(),
+        };
+        Some(format!(
+            "; {name}: {} restarts, {} OOM kills, {cores:.2} cores, {} MiB, {} error lines{requests}",
+            all.restarts,
+            all.oom_kills,
+            memory >> 20,
+            counts.lines.sum,
+        ))
+    };
+    let (size, seconds) = (evidence.sizes, evidence.elapsed.as_secs());
+    let new_name = format!("{} new in {seconds}s", size[0]);
+    let new = side(&new_name, &new, &all_new, evidence.memory_now);
+    let old = side(
+        &format!("{} old", size[1]),
+        &old,
+        &all_old,
+        old.memory_highest,
+    );
+    new.into_iter().chain(old).collect()
+}
