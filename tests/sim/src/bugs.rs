@@ -59,6 +59,8 @@ pub enum Bug {
     TeamlessSecrets,
     /// Scale sets are named after a fleet without its team.
     TeamlessFleets,
+    /// Declaring an autoscaled fleet again resets it to its minimum.
+    ApplyResetsSize,
     /// A run's fleets all start at once.
     UnorderedFleets,
     /// A promotion is not checked against the fleet's policy.
@@ -72,7 +74,7 @@ pub enum Bug {
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 28] = [
+pub const ALL: [Bug; 29] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -96,6 +98,7 @@ pub const ALL: [Bug; 28] = [
     Bug::TeamlessLayers,
     Bug::TeamlessSecrets,
     Bug::TeamlessFleets,
+    Bug::ApplyResetsSize,
     Bug::UnorderedFleets,
     Bug::UncheckedPromotion,
     Bug::RemovedGate,
@@ -130,6 +133,7 @@ impl Bug {
             Bug::TeamlessLayers => "teamless-layers",
             Bug::TeamlessSecrets => "teamless-secrets",
             Bug::TeamlessFleets => "teamless-fleets",
+            Bug::ApplyResetsSize => "apply-resets-size",
             Bug::UnorderedFleets => "unordered-fleets",
             Bug::UncheckedPromotion => "unchecked-promotion",
             Bug::RemovedGate => "removed-gate",
@@ -152,6 +156,7 @@ impl Bug {
             Bug::ExpiredRevertTarget => plan.expires() && plan.starts_current(),
             Bug::UnfinishedReplica => plan.is_on_azure(),
             Bug::TeamlessFleets => plan.shares_names,
+            Bug::ApplyResetsSize => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,
             _ => true,
         }

@@ -14,6 +14,7 @@ pub mod registers;
 pub mod replicas;
 pub mod revoked;
 pub mod service;
+pub mod sizes;
 pub mod steps;
 pub mod submissions;
 pub mod triggers;
@@ -48,6 +49,8 @@ pub struct Checks {
     pub effects: effects::Effects,
     /// Enough instances are in service.
     pub service: service::Service,
+    /// Autoscaled fleets have the right size.
+    pub sizes: sizes::Sizes,
     /// Acknowledged runs exist, once.
     pub submissions: submissions::Submissions,
     /// Branches and calendars follow their remotes.
@@ -92,6 +95,7 @@ pub fn detail(request: &CommandRequest, applied: &AppliedCommand) -> String {
         }
         Command::SubmitRun(submit) => submit.cause.clone(),
         Command::StartRun { submit, worker, .. } => format!("{} to {worker}", submit.cause),
+        Command::ScaleFleet(order) => format!("{} {:?}", order.fleet, order.sets),
         Command::CancelRun { run, .. } => run.to_string(),
         Command::RevokeLayer { layer, .. } => layer.short(),
         _ => String::new(),

@@ -20,6 +20,7 @@ pub mod cloud;
 pub mod coverage;
 pub mod disk;
 pub mod event;
+pub mod load;
 pub mod machine;
 pub mod member;
 pub mod network;

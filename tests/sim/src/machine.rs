@@ -133,6 +133,24 @@ impl SimMachine {
                 keep_copies: false,
             };
         }
+        if planted(Bug::ApplyResetsSize)
+            && let Command::ApplyResource { resource, .. } = &request.command
+            && let Resource::Fleet(fleet) = &**resource
+            && fleet.scale.is_some()
+        {
+            let mut fixed = fleet.clone();
+            fixed.scale = None;
+            fixed.sets.iter_mut().for_each(|set| set.reach = None);
+            let reset = CommandRequest {
+                principal: request.principal.clone(),
+                request_id: None,
+                command: Command::ApplyResource {
+                    resource: Box::new(Resource::Fleet(fixed)),
+                    expected: None,
+                },
+            };
+            self.0.apply(at, reset);
+        }
         if planted(Bug::NoDedup) {
             request.request_id = None;
         }

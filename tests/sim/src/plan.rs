@@ -123,6 +123,11 @@ impl Plan {
         self.starts_current() && Rng::new(self.seed).fork("azure").chance(400)
     }
 
+    /// Whether the last team's fleets scale with their load.
+    pub fn scales(&self) -> bool {
+        self.starts_current() && Rng::new(self.seed).fork("scale").chance(500)
+    }
+
     /// What a team calls its object of a kind, such as `fleet`.
     pub fn name_of(&self, kind: &str, team: impl std::fmt::Display) -> String {
         match self.shares_names {

@@ -118,10 +118,10 @@ impl ScalingRecord {
         self.changes.drain(..excess);
     }
 
-    /// When the fleet last grew, unless it has shrunk since.
+    /// When the fleet last grew.
     pub fn grew_at(&self) -> Option<Timestamp> {
-        let last = self.changes.last()?;
-        (last.to > last.from).then_some(last.at)
+        let last = self.changes.iter().rfind(|change| change.to > change.from);
+        last.map(|change| change.at)
     }
 }
 

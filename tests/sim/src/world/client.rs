@@ -160,7 +160,7 @@ fn register(number: u64, value: &str) -> Resource {
 }
 
 fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
-    Resource::Fleet(FleetSpec {
+    let mut fleet = FleetSpec {
         name: name(&plan.name_of("fleet", number)),
         team: name(&format!("team-{number}")),
         provider: match plan.is_on_azure() {
@@ -223,7 +223,11 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
         metrics: None,
         local: None,
         rollout: None,
-    })
+    };
+    if plan.scales() && number == TEAMS - 1 {
+        crate::load::make_scalable(&mut fleet);
+    }
+    Resource::Fleet(fleet)
 }
 
 fn repository(plan: &Plan, number: u64, branch: &str) -> Resource {

@@ -256,6 +256,9 @@ impl World {
             .policies
             .applied(ledger, request, applied, now_ms);
         self.record_violation(wrong);
+        let (ledger, coverage) = (self.oracle.ledger(), &mut self.coverage);
+        let wrong = (self.checks.sizes).applied(ledger, (request, applied), now_ms, coverage);
+        self.record_violation(wrong);
         let ledger = self.oracle.ledger();
         self.checks.service.applied(ledger, request, applied);
         self.checks.effects.applied(ledger);

@@ -78,6 +78,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             measured: "asked".to_owned(),
         }
     });
+    let instances: Vec<InstanceView> = seen.iter().map(view).collect();
     ObservedFleet {
         readings: readings.collect(),
         probed: watch
@@ -86,7 +87,8 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             .map(|probe| (probe.rollout, probe.batch)),
         look: watch.look,
         error: None,
-        instances: seen.iter().map(view).collect(),
+        load: crate::load::measure(&watch.fleet, &instances, now),
+        instances,
         ..ObservedFleet::default()
     }
 }
