@@ -17,6 +17,7 @@ use oast_daemon::secret::Secret;
 use oast_model::names::TeamName;
 use oast_proto::fault::{self, RetryAdvice};
 use oast_proto::v1::changes_client::ChangesClient;
+use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::images_client::ImagesClient;
 use oast_proto::v1::operator_client::OperatorClient;
@@ -120,6 +121,7 @@ services! {
     runs: RunsClient;
     images: ImagesClient;
     fleets: FleetsClient;
+    diagnosis: DiagnosisClient;
     resources: ResourcesClient;
     operator: OperatorClient;
     changes: ChangesClient;

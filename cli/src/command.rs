@@ -14,6 +14,7 @@ pub mod completion;
 pub mod context;
 pub mod doctor;
 pub mod errors;
+mod evidence;
 pub mod fleet;
 mod follow;
 pub mod image;

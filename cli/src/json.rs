@@ -130,6 +130,31 @@ shapes! {
         name: String, version: String, state: String, healthy: bool, in_rotation: bool,
         direct: String, replaced: u32, note: String, zone: String, protected: String,
         condition: String, resource: String, log_agent: String, log_problem: String,
+        modified: bool,
+    }
+    FleetLogLine {
+        at_us: u64, instance: String, release: String, unit: String, text: String, error: bool,
+        system: bool,
+    }
+    FleetLogNotice { kind: String, text: String, dropped: u64 }
+    FleetUsage { fleet: String, releases: Vec<ReleaseUsage>, instances: Vec<InstanceUsage> }
+    ReleaseUsage { release: String, instances: u32, serving: u32, figures: Option<UsageFigures> }
+    InstanceUsage {
+        name: String, release: String, condition: String, figures: Option<UsageFigures>,
+        units: Vec<UnitStatus>, modified: bool, unreachable: String,
+    }
+    UsageFigures {
+        cpu_millicores: Option<u64>, cpu_limit_millicores: u64, memory_bytes: u64,
+        memory_limit_bytes: u64, restarts: u64, oom_kills: u64, error_lines: u64,
+    }
+    UnitStatus {
+        name: String, state: String, restarts: u32, oom_kills: u32, last_exit: String,
+        last_error: String,
+    }
+    InstanceEvidence {
+        fleet: String, team: String, instance: String, release: String, cause: String,
+        reason: String, at_ms: u64, task: String, units: Vec<UnitStatus>, lines: Vec<FleetLogLine>,
+        problem: String, rollout: String,
     }
     Rollout {
         id: String, fleet: String, team: String, run: String, from: String, to: String,
@@ -334,7 +359,7 @@ mod tests {
         let json = serde_json::to_string(&Fleet::from(fleet)).expect("json");
         assert_eq!(
             json,
-            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":""}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[]}"#
+            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[]}"#
         );
     }
 

@@ -17,6 +17,7 @@ mod quickstart;
 mod sanitize;
 mod schema;
 mod service_user;
+mod terminal;
 mod terraform;
 mod validate;
 mod version;
@@ -283,6 +284,10 @@ mod tests {
             "oast packer explain web.json --var a=1 --only qemu.web,x --except vagrant --from debian-12 -o json",
             "oast init --from-packer images/web.pkr.hcl",
             "oast fleet show web -w",
+            "oast fleet logs web -f -n 5 --instance a-0 --unit web --release web:3+2 --since 2h",
+            "oast fleet exec web --instance a-0 --root -T -- ls -l --all",
+            "oast fleet top web -w --sort memory",
+            "oast fleet evidence ro-4 -o json",
             "oast rollout list web",
             "oast rollout status web --wait --timeout 1m",
             "oast rollout abort ro-1 --reason because --yes",

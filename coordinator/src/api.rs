@@ -16,6 +16,7 @@ mod changes;
 mod channels;
 mod checksum;
 mod convert;
+mod diagnosis;
 mod expiry;
 mod filter;
 mod fleets;
@@ -33,6 +34,7 @@ mod offers;
 mod operator;
 mod page;
 mod pipelines;
+mod relay;
 mod resources;
 mod restart;
 mod revoke;
@@ -63,6 +65,7 @@ use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_identity::SignIn;
 use oast_proto::v1::changes_server::ChangesServer;
+use oast_proto::v1::diagnosis_server::DiagnosisServer;
 use oast_proto::v1::fleets_server::FleetsServer;
 use oast_proto::v1::images_server::ImagesServer;
 use oast_proto::v1::operator_server::OperatorServer;
@@ -136,6 +139,7 @@ pub struct ApiService {
     trees: Arc<submit::RecentTrees>,
     /// Limits the number of concurrent requests to sign-in providers.
     asking: Arc<Semaphore>,
+    recent_evidence: Arc<diagnosis::RecentEvidence>,
 }
 
 impl std::fmt::Debug for ApiService {
@@ -166,6 +170,7 @@ impl ApiService {
             watches: Arc::new(Semaphore::new(changes::WATCHES_MAX)),
             trees: Arc::default(),
             asking: Arc::new(Semaphore::new(sign_in::ASKING_MAX)),
+            recent_evidence: Arc::default(),
         }
     }
 
@@ -287,6 +292,7 @@ fn services(api: &ApiService) -> Router {
     let services = tonic::service::Routes::new(RunsServer::new(api.clone()))
         .add_service(ImagesServer::new(api.clone()))
         .add_service(FleetsServer::new(api.clone()))
+        .add_service(DiagnosisServer::new(api.clone()))
         .add_service(ResourcesServer::new(api.clone()))
         .add_service(OperatorServer::new(api.clone()))
         .add_service(ChangesServer::new(api.clone()))

@@ -554,6 +554,14 @@ impl LeaderSight for LeaderService {
     ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
         Box::pin(self.open_shell(order, team, near))
     }
+
+    fn diagnose(
+        &self,
+        fleet: FleetName,
+        order: wire::open_shell::Diagnosis,
+    ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
+        Box::pin(self.open_diagnosis(fleet, order))
+    }
 }
 
 #[cfg(test)]

@@ -411,6 +411,13 @@ impl LedgerClient {
         self.channel(leader)
     }
 
+    /// A channel to the leader that shares its connection with no other.
+    pub fn new_leader_channel(&self) -> Option<Channel> {
+        let leader = self.leadership().borrow().leader?;
+        let address = address(&self.status().borrow(), leader)?;
+        self.connect(&address)
+    }
+
     /// Proposes a command as the leader. Rejected if this member is not the leader.
     pub async fn write_as_leader(&self, command: Command) -> Result<AppliedWrite, WriteError> {
         self.check_command_version(&command)?;
@@ -550,12 +557,15 @@ impl LedgerClient {
         if let Some(channel) = channels.get(&address) {
             return Some(channel.clone());
         }
-        let channel = Endpoint::from_shared(format!("http://{address}"))
-            .ok()?
-            .connect_timeout(FORWARD_DEADLINE)
-            .connect_with_connector_lazy(self.dialer.connector());
+        let channel = self.connect(&address)?;
         channels.insert(address, channel.clone());
         Some(channel)
+    }
+
+    fn connect(&self, address: &str) -> Option<Channel> {
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).ok()?;
+        let endpoint = endpoint.connect_timeout(FORWARD_DEADLINE);
+        Some(endpoint.connect_with_connector_lazy(self.dialer.connector()))
     }
 }
 

@@ -28,6 +28,8 @@ use tracing::{info, warn};
 use crate::ledger_client::{FarmView, LedgerClient};
 use crate::state_machine::ArchivedRecord;
 
+/// How long the evidence of failed instances is kept.
+const EVIDENCE_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 pub mod artifacts;
 
 /// Delay between two pieces of a sweep.
@@ -119,6 +121,7 @@ impl HistoryPruner {
             rest = match self.prune_piece(&view, here).await {
                 Ok(true) => PAUSE,
                 Ok(false) => {
+                    self.prune_evidence().await;
                     now = None;
                     REST
                 }
@@ -190,6 +193,25 @@ impl HistoryPruner {
                 return;
             }
         }
+    }
+
+    async fn prune_evidence(&self) {
+        let store = self.store.clone();
+        let before = self.clock.wall().as_millis().saturating_sub(EVIDENCE_MS);
+        let pruning = move || store.prune_evidence(before);
+        let pruned = self
+            .farm
+            .store()
+            .run(&self.tasks, "prune-evidence", pruning);
+        let error = match pruned.await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => chain(&error).to_string(),
+            Err(error) => error.to_string(),
+        };
+        warn!(
+            error,
+            "Old evidence was not removed; the next sweep retries."
+        );
     }
 
     /// Removes the logs of pruned runs.

@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const RETRY_FULL: Duration = Duration::from_secs(60);
 
 /// All reasons, with their gRPC codes.
-pub const REASONS: [(&str, Code); 55] = [
+pub const REASONS: [(&str, Code); 57] = [
     ("ADDRESS_TAKEN", Code::AlreadyExists),
     ("AMBIGUOUS", Code::InvalidArgument),
     ("ANOTHER_EPOCH", Code::OutOfRange),
@@ -46,6 +46,7 @@ pub const REASONS: [(&str, Code); 55] = [
     ("FUTURE", Code::OutOfRange),
     ("HANDING_OVER", Code::Unavailable),
     ("INCOMPLETE", Code::Unavailable),
+    ("INSTANCE_UNREACHABLE", Code::FailedPrecondition),
     ("INTERNAL", Code::Internal),
     ("INVALID", Code::InvalidArgument),
     ("ISSUER_OVER", Code::FailedPrecondition),
@@ -58,6 +59,7 @@ pub const REASONS: [(&str, Code); 55] = [
     ("NOT_INVITED", Code::FailedPrecondition),
     ("NOT_READY", Code::FailedPrecondition),
     ("NO_CERTIFICATE", Code::Unauthenticated),
+    ("NO_DAEMON", Code::FailedPrecondition),
     ("NO_DOCUMENT", Code::FailedPrecondition),
     ("NO_ISSUER", Code::FailedPrecondition),
     ("NO_LEADER", Code::Unavailable),

@@ -33,7 +33,7 @@ use oast_model::fleet::{DaemonVersion, DeployImage};
 use oast_model::pipeline::{AppSpec, RolloutGate};
 use oast_model::release::ReleaseSettings;
 use oast_model::resource::FleetSpec;
-use oast_model::task::{BatchOrder, BatchOutput};
+use oast_model::task::{BatchOrder, BatchOutput, FailedInstances};
 use tokio::sync::watch;
 use tracing::debug;
 
@@ -74,6 +74,8 @@ pub struct AssignedBatch {
     pub good: Option<DeployImage>,
     /// The versions of the fleet that have a guest daemon.
     pub daemons: Vec<DaemonVersion>,
+    /// The instances that belong to an earlier, failed batch.
+    pub failed: Option<Box<FailedInstances>>,
     /// The release to deliver, if the version has an `app`.
     pub settings: Option<Box<ReleaseSettings>>,
 }

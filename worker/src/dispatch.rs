@@ -159,6 +159,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 healthy_deadline,
                 good,
                 daemons,
+                failed,
                 settings,
             } => {
                 let Some(provider) = self.providers.by_kind(fleet.provider) else {
@@ -179,6 +180,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                     healthy_deadline: healthy_deadline.duration(),
                     good,
                     daemons,
+                    failed,
                     settings,
                 };
                 Ok(WorkOutput::Batch(executor.run(attempt, &batch).await?))

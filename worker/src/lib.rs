@@ -22,9 +22,11 @@
 pub mod address;
 pub mod bake;
 pub mod batch;
+mod callback;
 pub mod check;
 pub mod config;
 mod credentials;
+pub mod diagnosis;
 mod dispatch;
 pub mod fleet;
 mod gate_counter;

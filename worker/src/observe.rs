@@ -25,19 +25,16 @@ use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::chain;
 use oast_model::codec::Packed as _;
 use oast_model::fleet::{FleetWatch, GateOutcome, GateProbe, GateReading, ObservedFleet};
-use oast_model::names::InstanceName;
 use oast_proto::worker::v1 as wire;
 use tokio::sync::Notify;
 use tracing::{debug, error};
 
 use crate::fleet;
 use crate::gate_counter::GateCounter;
+use crate::guest::GuestClient;
 use crate::guest::streams::StatusStreams;
-use crate::guest::{FleetDaemons, GuestClient};
 use crate::probe::{self, LogQueryService, ProbeSubject, PrometheusServer};
-use crate::provider::{
-    FleetObservation, FleetProvider, InstanceObservation, ProviderSet, missing_provider_message,
-};
+use crate::provider::{FleetObservation, FleetProvider, ProviderSet, missing_provider_message};
 use examination::Examiner;
 use figures::{FleetSampler, SAMPLE_INTERVAL};
 use log_errors::LogErrorGates;
@@ -211,13 +208,9 @@ impl FleetObserver {
         })
     }
 
-    /// The daemons of a watched fleet, with the running instances that have one.
-    pub fn daemons(
-        &self,
-        fleet: &str,
-    ) -> Option<(FleetDaemons, Vec<(InstanceName, InstanceObservation)>)> {
-        let streams = self.state().streams.get(fleet)?.clone();
-        Some((streams.daemons().clone(), streams.instances()))
+    /// The status streams of a watched fleet, for logs and commands. They last while it is held.
+    pub(crate) fn streams_of(&self, fleet: &str) -> Option<StatusStreams> {
+        self.state().streams.get(fleet).cloned()
     }
 
     /// The status streams of a fleet, which are created at their first use.

@@ -50,6 +50,7 @@ use crate::bake::lookup::RemoteLayerLookup;
 use crate::bake::steps::cache::StepCaches;
 use crate::bake::steps::run::StepContext;
 use crate::config::{TokenFileError, WorkerConfig, read_token};
+use crate::diagnosis::DiagnosisService;
 use crate::dispatch::TaskDispatcher;
 use crate::guest::{GuestClient, LeaderTickets};
 use crate::lease::LeaderContact;
@@ -437,6 +438,13 @@ async fn run_worker(
         prometheus: prometheus(&config),
         logs,
     });
+    let diagnosis = DiagnosisService::new(
+        observer.clone(),
+        token.clone(),
+        clock.clone(),
+        tasks.clone(),
+        &metrics,
+    );
     let (address, waits) = (port.address(), clock.clone());
     let serving = ServeContext {
         limits: config.limits,
@@ -469,6 +477,7 @@ async fn run_worker(
         observer,
         layers: Some(layers),
         shells,
+        diagnosis,
         channel,
         health: part,
     };

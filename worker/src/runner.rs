@@ -12,6 +12,7 @@
 //! and token only after the last of them has ended. Every failure is classified as *failed* (caused
 //! by the recipe, not retried) or *errored* (caused by the farm, retried).
 
+pub mod evidence;
 pub mod log;
 mod proof;
 
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use oast_artifacts::{ArtifactStore, SegmentKey};
 use oast_daemon::clock::{SharedClock, timeout};
-use oast_daemon::metrics::{GaugeFamily, HistogramFamily, Metric, MetricsRegistry};
+use oast_daemon::metrics::{CounterFamily, GaugeFamily, HistogramFamily, Metric, MetricsRegistry};
 use oast_daemon::task::{TaskPolicy, TaskRegistry, holding};
 use oast_daemon::telemetry::chain;
 use oast_daemon::trace;
@@ -141,6 +142,8 @@ pub struct TaskAttempt {
     pub farm: Option<String>,
     /// The commit that the task has fetched, which describes the run even if the task then fails.
     pub commit: Arc<OnceLock<CommitSummary>>,
+    /// Stores the evidence of failed instances. A standalone attempt has none.
+    pub evidence: Option<evidence::EvidenceWriter>,
     outbox: Arc<ReportOutbox>,
     prover: PossessionProver,
 }
@@ -161,6 +164,7 @@ impl TaskAttempt {
             is_strict: false,
             farm: None,
             commit: Arc::default(),
+            evidence: None,
             outbox: Arc::default(),
             prover: PossessionProver::default(),
         }
@@ -238,6 +242,7 @@ struct RunnerInner {
     draining: CancellationToken,
     seconds: HistogramFamily,
     busy: GaugeFamily,
+    evidence: CounterFamily,
     gates: GateCounter,
 }
 
@@ -249,6 +254,7 @@ impl TaskRunner {
         ));
         let seconds = options.metrics.histograms(Metric::TaskSeconds);
         let busy = options.metrics.gauges(Metric::WorkerSlots);
+        let evidence = options.metrics.counters(Metric::InstanceEvidence);
         let gates = GateCounter::new(&options.metrics);
         TaskRunner {
             inner: Arc::new(RunnerInner {
@@ -260,6 +266,7 @@ impl TaskRunner {
                 draining: CancellationToken::new(),
                 seconds,
                 busy,
+                evidence,
                 gates,
             }),
         }
@@ -428,6 +435,12 @@ impl TaskRunner {
             is_strict: assignment.is_strict,
             farm: assignment.farm,
             commit: Arc::default(),
+            evidence: Some(evidence::EvidenceWriter::new(
+                options.store.clone(),
+                options.clock.clone(),
+                options.tasks.clone(),
+                self.inner.evidence.clone(),
+            )),
             outbox: options.outbox.clone(),
         };
         let fetched = attempt.commit.clone();

@@ -40,6 +40,7 @@ use tracing::{debug, error, info, warn};
 use crate::address::{MemberAddress, MemberAddresses};
 use crate::bake::cache::LayerCache;
 use crate::credentials::authorized;
+use crate::diagnosis::DiagnosisService;
 use crate::lease::LeaderContact;
 use crate::observe::FleetObserver;
 use crate::outbox::ReportOutbox;
@@ -124,6 +125,8 @@ pub struct WorkerSession {
     pub layers: Option<Arc<LayerCache>>,
     /// Opens debug shells.
     pub shells: ShellService,
+    /// Serves the logs of watched fleets, and commands in their instances.
+    pub diagnosis: DiagnosisService,
     /// The channel to the leader while there is one, for other calls.
     pub channel: watch::Sender<Option<Channel>>,
     /// Our line on the health page.
@@ -360,6 +363,7 @@ impl WorkerSession {
         };
         Ok(OpenStream {
             channel,
+            endpoint,
             send,
             stream,
             sent_hello,
@@ -411,6 +415,8 @@ fn jittered(wait: Duration) -> Duration {
 
 struct OpenStream {
     channel: Channel,
+    /// For further connections to the same member.
+    endpoint: Endpoint,
     send: mpsc::Sender<wire::FromWorker>,
     stream: tonic::Streaming<wire::ToWorker>,
     sent_hello: Duration,
@@ -604,7 +610,16 @@ impl LiveSession<'_> {
                 }
             }
             Some(Down::Observe(observe)) => session.observer.watch(observe.fleets),
-            Some(Down::Shell(wanted)) => session.shells.open(self.open.channel.clone(), wanted),
+            Some(Down::Shell(wanted)) => {
+                // Unread data fills a connection's window, so on the session's connection a user who
+                // pauses the output would hold up the heartbeats.
+                let connector = session.dialer.connector();
+                let channel = self.open.endpoint.connect_with_connector_lazy(connector);
+                match wanted.diagnosis {
+                    Some(order) => session.diagnosis.open(channel, wanted.id, order),
+                    None => session.shells.open(channel, wanted),
+                }
+            }
             Some(Down::Redirect(redirect)) => {
                 return Err(SessionError::Redirected {
                     address: self.address,

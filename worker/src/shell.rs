@@ -5,12 +5,11 @@
 //! ```
 //!
 //! Any worker can serve a shell while the layers are in the store. A shell is not a task and holds
-//! no slot or lease. It ends when the user or the leader disconnects, or after [`LONGEST`]. Its
+//! no slot or lease. It ends when the user or the leader disconnects, or after eight hours. Its
 //! changes are discarded, and its output is saved as `logs/RUN/shell/NUMBER`.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, LogStream, SegmentKey};
@@ -27,31 +26,23 @@ use oast_model::task::ShellOrder;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
 use oast_proto::worker::v1::shell_to_worker::Message as Down;
-use oast_proto::worker::v1::workers_client::WorkersClient;
 use oast_sandbox::{Sandbox, SandboxExit};
 use rustix::termios::Winsize;
 use tokio::io::unix::AsyncFd;
-use tokio::sync::{Semaphore, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 use tracing::{info, warn};
 
 use crate::bake::cache::LayerCache;
 use crate::bake::key::StepEnvironment;
 use crate::bake::steps::run::{SCRIPT, StepCommand, StepContext, StepLabel, StepMounts};
-use crate::credentials::authorized;
+use crate::callback::{CallSender, LONGEST, LeaderCall, send_message};
 use crate::runner::AttemptError;
 use crate::runner::log::TaskLog;
 use crate::tree_path::normal_path;
 
 /// Maximum concurrent shells.
 const SHELLS_MAX: usize = 8;
-/// Time after which a forgotten shell ends.
-const LONGEST: Duration = Duration::from_secs(8 * 60 * 60);
-/// Time allowed for the other end to receive a shell's exit status.
-const FAREWELL: Duration = Duration::from_secs(10);
-/// Capacity of the send queue, for slow networks.
-const QUEUE: usize = 64;
 /// Bytes read from a terminal at once.
 const PIECE: usize = 4096;
 /// Maximum script size.
@@ -85,8 +76,6 @@ pub struct ShellContext {
     pub tasks: TaskRegistry,
 }
 
-type ShellSender = mpsc::Sender<wire::ShellFromWorker>;
-
 impl ShellService {
     /// Creates the service.
     pub fn new(inner: ShellContext) -> ShellService {
@@ -96,29 +85,19 @@ impl ShellService {
         }
     }
 
-    /// Opens a shell in the background, over the connection that requested it.
+    /// Opens a shell in the background, over a connection to the leader that requested it.
     pub fn open(&self, channel: Channel, wanted: wire::OpenShell) {
         let inner = self.inner.clone();
         let place = self.places.clone().try_acquire_owned();
         let tasks = self.inner.tasks.clone();
         tasks.spawn("shell", TaskPolicy::REQUEST, async move {
-            let (to, queue) = mpsc::channel(QUEUE);
-            send_message(&to, Up::Id(wanted.id)).await;
-            let mut client = WorkersClient::new(channel);
-            let request = authorized(inner.token.as_ref(), ReceiverStream::new(queue));
-            let mut from = match client.shell(request).await {
-                Ok(from) => from.into_inner(),
-                Err(status) => {
-                    info!(
-                        reason = status.message(),
-                        "The client is no longer waiting for a shell."
-                    );
-                    return;
-                }
+            let Some(mut call) = LeaderCall::open(channel, inner.token.as_ref(), wanted.id).await
+            else {
+                return;
             };
             let outcome = match place {
                 Ok(_place) => {
-                    let serving = inner.serve(&wanted, &mut from, &to);
+                    let serving = inner.serve(&wanted, &mut call.from, &call.to);
                     let served = timeout(&*inner.clock, LONGEST, serving).await;
                     served
                         .unwrap_or_else(|_| Err(AttemptError::errored("it was open for too long")))
@@ -136,22 +115,9 @@ impl ShellService {
                     | AttemptError::Skipped { reason, .. },
                 ) => Up::Failed(reason),
             };
-            send_message(&to, last).await;
-            drop(to);
-            // Dropping the incoming stream would cancel the call, while our last message may still
-            // be in flight.
-            let heard = async { while let Ok(Some(_)) = from.message().await {} };
-            let _ = timeout(&*inner.clock, FAREWELL, heard).await;
+            call.finish(&*inner.clock, last).await;
         });
     }
-}
-
-async fn send_message(to: &ShellSender, message: Up) {
-    let message = wire::ShellFromWorker {
-        message: Some(message),
-    };
-    // The receiving side notices if the user has disconnected.
-    let _ = to.send(message).await;
 }
 
 impl ShellContext {
@@ -159,7 +125,7 @@ impl ShellContext {
         &self,
         wanted: &wire::OpenShell,
         from: &mut tonic::Streaming<wire::ShellToWorker>,
-        to: &ShellSender,
+        to: &CallSender,
     ) -> Result<SandboxExit, AttemptError> {
         let order = ShellOrder::unpack(&wanted.order).map_err(|err| AttemptError::error(&err))?;
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, "shell-", &self.tasks)
@@ -188,7 +154,7 @@ impl ShellContext {
         order: &ShellOrder,
         folder: &Utf8Path,
         from: &mut tonic::Streaming<wire::ShellToWorker>,
-        to: &ShellSender,
+        to: &CallSender,
         log: &TaskLog,
     ) -> Result<SandboxExit, AttemptError> {
         let at = usize::from(order.step).checked_sub(1);
@@ -280,7 +246,7 @@ async fn relay_terminal(
     sandbox: &mut Sandbox,
     terminal: OwnedFd,
     from: &mut tonic::Streaming<wire::ShellToWorker>,
-    to: &ShellSender,
+    to: &CallSender,
     log: &TaskLog,
 ) -> Result<Option<SandboxExit>, AttemptError> {
     let broken =
@@ -311,7 +277,7 @@ async fn relay_terminal(
                 Ok(Some(message)) => match message.message {
                     Some(Down::Typed(bytes)) => write(&terminal, &bytes).await.map_err(broken)?,
                     Some(Down::Size(size)) => resize(&terminal, &size),
-                    None => {}
+                    Some(Down::TypedEnd(_)) | None => {}
                 },
                 Ok(None) | Err(_) => return Ok(None),
             },

@@ -1,17 +1,20 @@
 //! `oast fleet`: shows fleets and their instances, restarts them, and promotes versions.
 
 mod adopt;
+mod exec;
+mod logs;
 mod promote;
 mod restart;
 mod scaling;
+mod top;
 
 use std::io::IsTerminal;
 
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
-use super::block_on;
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
+use super::{block_on, evidence};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
@@ -40,6 +43,14 @@ enum FleetCommand {
         #[arg(short, long)]
         watch: bool,
     },
+    /// Print or follow the logs of the instances
+    Logs(logs::FleetLogsArgs),
+    /// Run a command or a shell in an instance, and exit with its code
+    Exec(exec::ExecArgs),
+    /// Show CPU, memory, restarts and errors per release and instance
+    Top(top::TopArgs),
+    /// Show the unit states and last log lines that were stored from failed instances
+    Evidence(evidence::EvidenceArgs),
     /// Replace instances with new ones of the same version, within the budget
     Restart(restart::RestartArgs),
     /// Roll the version that one fleet runs successfully out to another, after showing a plan
@@ -59,6 +70,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             FleetCommand::Release(args) => adopt::release(args, output).await,
             FleetCommand::Restart(args) => restart::restart(connect, output, args).await,
             FleetCommand::Promote(args) => promote::promote(connect, output, args).await,
+            FleetCommand::Logs(args) => logs::logs(connect, output, args).await,
+            FleetCommand::Exec(args) => exec::exec(connect, args).await,
+            FleetCommand::Top(args) => top::top(connect, output, args).await,
+            FleetCommand::Evidence(args) => evidence::list(connect, output, args).await,
             FleetCommand::List => list(connect, output).await,
             FleetCommand::Show {
                 fleet,
@@ -175,6 +190,8 @@ async fn watch(
                 FollowEvent::Run(_)
                 | FollowEvent::Rollout(_)
                 | FollowEvent::Lines(_)
+                | FollowEvent::FleetLines(_)
+                | FollowEvent::Evidence(_)
                 | FollowEvent::Silence => {}
             }
             Ok(())
@@ -303,7 +320,10 @@ fn detail(fleet: &json::Fleet) -> String {
         [
             instance.name.clone(),
             label(&instance.version),
-            instance.state.clone(),
+            match instance.modified {
+                true => format!("{}, modified", instance.state),
+                false => instance.state.clone(),
+            },
             health.to_owned(),
             dash(&instance.direct),
             instance.replaced.to_string(),

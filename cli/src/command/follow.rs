@@ -17,8 +17,9 @@ use oast_proto::v1;
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
+use super::evidence;
 use crate::client::{FarmClient, MemberClient};
-use crate::output::note;
+use crate::output::{note, now_ms};
 
 /// Delay before a broken stream is resumed.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -43,6 +44,10 @@ pub enum FollowEvent {
     Fleet(v1::Fleet),
     /// Lines of a log.
     Lines(v1::LogLines),
+    /// Lines of a fleet's instances.
+    FleetLines(v1::FleetLogLines),
+    /// All that is stored so far about the failed instances of some rollouts.
+    Evidence(Vec<v1::InstanceEvidence>),
     /// A stream broke and is being resumed.
     Resumed,
     /// Nothing was received for a while.
@@ -216,6 +221,52 @@ impl<'a> StreamFollower<'a> {
         }));
     }
 
+    /// Reads or follows the logs of a fleet's instances. A broken stream resumes after the newest
+    /// line.
+    pub fn fleet_logs(&mut self, request: v1::TailFleetLogsRequest) {
+        let (client, sender) = (self.client, self.sender.clone());
+        self.logs += 1;
+        self.work.push(Box::pin(async move {
+            let began_us = now_ms().saturating_mul(1000);
+            let (newest, is_resumed) = (Cell::new(None::<u64>), Cell::new(false));
+            let open = |member: MemberClient| {
+                let mut request = request.clone();
+                let start = newest.get().map(|at| at.saturating_add(1));
+                // Without a line so far, only new ones can have been missed.
+                let start =
+                    start.or_else(|| (request.follow && is_resumed.get()).then_some(began_us));
+                if let Some(start) = start {
+                    (request.since_us, request.tail) = (start.max(request.since_us), None);
+                }
+                let is_resumed = &is_resumed;
+                async move {
+                    let opened = member.diagnosis().tail_fleet_logs(request).await;
+                    is_resumed.set(is_resumed.get() || opened.is_ok());
+                    opened
+                }
+            };
+            pump_to_end(client, &sender, open, |found: v1::FleetLogLines| {
+                let last = found.lines.iter().map(|line| line.at_us).max();
+                newest.set(newest.get().max(last));
+                (FollowEvent::FleetLines(found), false)
+            })
+            .await?;
+            Ok(StreamKind::Logs)
+        }));
+    }
+
+    /// Fetches the evidence of these rollouts once.
+    pub fn evidence(&mut self, rollouts: Vec<String>) {
+        let (client, sender) = (self.client, self.sender.clone());
+        self.states += 1;
+        self.work.push(Box::pin(async move {
+            let found = evidence::of_rollouts(client, &rollouts).await;
+            // The receiver may be gone.
+            let _ = sender.send(FollowEvent::Evidence(found)).await;
+            Ok(StreamKind::State)
+        }));
+    }
+
     /// Passes every event to `show` until the end, Ctrl-C or the time limit. `show` may add more
     /// streams to follow.
     pub async fn until_end(
@@ -316,6 +367,7 @@ where
     let mut breaks = 0;
     loop {
         let (mut stream, member) = client.open(&open).await?;
+        let opened_at = SystemClock.monotonic();
         let broken = loop {
             match stream.message().await {
                 Ok(Some(message)) => {
@@ -331,6 +383,10 @@ where
                 Err(status) => break Some(status),
             }
         };
+        // A quiet stream that lasted this long was working.
+        if SystemClock.monotonic() >= opened_at + HEARTBEAT {
+            breaks = 0;
+        }
         breaks += 1;
         match broken {
             // An error from the member is final, but a connection error may be transient.

@@ -92,7 +92,11 @@ async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
                     FollowEvent::Run(run) => printer.record_tasks(&run),
                     FollowEvent::Lines(lines) => printer.print(&lines.lines)?,
                     FollowEvent::Resumed => note("(going on with another member)"),
-                    FollowEvent::Rollout(_) | FollowEvent::Fleet(_) | FollowEvent::Silence => {}
+                    FollowEvent::Rollout(_)
+                    | FollowEvent::Fleet(_)
+                    | FollowEvent::FleetLines(_)
+                    | FollowEvent::Evidence(_)
+                    | FollowEvent::Silence => {}
                 }
                 Ok(())
             })

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 
 use oast_proto::v1;
 
+use super::evidence;
 use crate::output::{coloured, count, note, phase, plain, short, span, took};
 
 /// Tracks what has been printed so far.
@@ -18,6 +19,8 @@ pub struct ProgressPrinter {
     attempts: BTreeMap<String, u64>,
     steps: BTreeMap<(String, usize), String>,
     readings: BTreeSet<(String, String)>,
+    /// The instances and times of the evidence.
+    evidence: BTreeSet<(String, u64)>,
     quiet_logs: bool,
 }
 
@@ -215,6 +218,22 @@ impl ProgressPrinter {
             for debt in &rollout.debt {
                 note(format!("  still to be cleaned up: {}", plain(debt)));
             }
+        }
+    }
+
+    /// Whether a rollout can have evidence that it did not have at the last call.
+    pub fn expects_evidence(&mut self, rollout: &v1::Rollout) -> bool {
+        let phases = rollout.batches.iter().map(|batch| batch.phase.as_str());
+        let ended = phases.filter(|phase| *phase != "running").count();
+        let key = format!("{}/evidence", rollout.id);
+        evidence::has_failure(rollout) && self.changed(&key, &ended.to_string())
+    }
+
+    /// Prints the evidence that is new.
+    pub fn evidence(&mut self, mut all: Vec<v1::InstanceEvidence>) {
+        all.retain(|one| self.evidence.insert((one.instance.clone(), one.at_ms)));
+        if !all.is_empty() {
+            note(format!("\n{}", evidence::excerpt(&all).trim_end()));
         }
     }
 

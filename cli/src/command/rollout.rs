@@ -14,9 +14,10 @@ use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
 use super::block_on;
+use super::evidence::{self, WithEvidence};
 use super::fleet::get as get_fleet;
 use super::image::diff::{self, DiffArgs};
-use super::progress::gate;
+use super::progress::{ProgressPrinter, gate};
 use super::run::time;
 use super::watch::follow_rollout;
 use crate::client::FarmClient;
@@ -189,6 +190,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let fleet = get(&client, &id).await?.fleet;
                 let limit = timeout.map(TimeSpan::duration);
                 let ended = grid::follow(&client, &id, &fleet, limit).await?;
+                if ended.as_ref().is_some_and(evidence::has_failure) {
+                    let found = evidence::of_rollouts(&client, &[id]).await;
+                    ProgressPrinter::new().evidence(found);
+                }
                 Ok(grid::exit(ended.as_ref()))
             }
             RolloutCommand::Status { of, timeout, .. } | RolloutCommand::Watch { of, timeout } => {
@@ -317,8 +322,13 @@ pub async fn show(
     let client = connect.client()?;
     let id = resolve(&client, of, false).await?;
     let rollout = get(&client, &id).await?;
-    let text = detail(&rollout);
-    output.one(&id, &json::Rollout::from(rollout), || text)?;
+    let found = match evidence::has_failure(&rollout) {
+        true => evidence::of_rollouts(&client, std::slice::from_ref(&id)).await,
+        false => Vec::new(),
+    };
+    let text = evidence::excerpt(&found) + &detail(&rollout);
+    let shown = WithEvidence::new(json::Rollout::from(rollout), found);
+    output.one(&id, &shown, || text)?;
     Ok(ProcessExit::Ok)
 }
 

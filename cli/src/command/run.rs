@@ -18,6 +18,7 @@ use oast_model::trace::TraceSpan;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
+use super::evidence::{self, WithEvidence};
 use super::watch::{follow_run, run_id, watch_run};
 use super::{block_on, progress};
 use crate::client::FarmClient;
@@ -394,8 +395,13 @@ pub async fn show(
     let id = run_id(id)?;
     let client = connect.client()?;
     let run = get(&client, &id).await?;
-    let text = detail(&run);
-    output.one(&id, &json::Run::from(run), || text)?;
+    let found = match run.phase.as_str() {
+        "succeeded" => Vec::new(),
+        _ => evidence::of_rollouts(&client, &run.rollouts).await,
+    };
+    let text = evidence::excerpt(&found) + &detail(&run);
+    let shown = WithEvidence::new(json::Run::from(run), found);
+    output.one(&id, &shown, || text)?;
     Ok(ProcessExit::Ok)
 }
 

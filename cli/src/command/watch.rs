@@ -191,6 +191,10 @@ pub async fn follow_run(
                     for rollout in run.rollouts.iter().filter(|_| !run.ended) {
                         follower.rollout(rollout);
                     }
+                    // A rollout that ended before it could be followed.
+                    if !each && run.ended && run.phase != "succeeded" {
+                        follower.evidence(run.rollouts.clone());
+                    }
                     if each {
                         output.one(&run.id, &json::Run::from(run.clone()), String::new)?;
                     } else {
@@ -198,14 +202,20 @@ pub async fn follow_run(
                     }
                     last = Some(run);
                 }
-                FollowEvent::Rollout(rollout) if !each => story.rollout(&rollout),
+                FollowEvent::Rollout(rollout) if !each => {
+                    story.rollout(&rollout);
+                    if story.expects_evidence(&rollout) {
+                        follower.evidence(vec![rollout.id]);
+                    }
+                }
+                FollowEvent::Evidence(found) => story.evidence(found),
                 FollowEvent::Lines(lines) => story.lines(&lines.lines),
                 FollowEvent::Resumed => story.resumed(),
                 FollowEvent::Silence => {
                     let phase = last.as_ref().map_or("", |run| run.phase.as_str());
                     note(format!("  (still {phase})"));
                 }
-                FollowEvent::Rollout(_) | FollowEvent::Fleet(_) => {}
+                FollowEvent::Rollout(_) | FollowEvent::Fleet(_) | FollowEvent::FleetLines(_) => {}
             }
             Ok(())
         })
@@ -240,7 +250,7 @@ pub async fn follow_rollout(
     let mut last: Option<v1::Rollout> = None;
     let each = output.format == crate::output::OutputFormat::Jsonl;
     let ended = follower
-        .until_end(timeout, |event, _| {
+        .until_end(timeout, |event, follower| {
             match event {
                 FollowEvent::Rollout(rollout) => {
                     if each {
@@ -251,12 +261,19 @@ pub async fn follow_rollout(
                         )?;
                     } else {
                         story.rollout(&rollout);
+                        if story.expects_evidence(&rollout) {
+                            follower.evidence(vec![rollout.id.clone()]);
+                        }
                     }
                     last = Some(rollout);
                 }
+                FollowEvent::Evidence(found) => story.evidence(found),
                 FollowEvent::Resumed => story.resumed(),
                 FollowEvent::Silence => note("  (still going)"),
-                FollowEvent::Run(_) | FollowEvent::Fleet(_) | FollowEvent::Lines(_) => {}
+                FollowEvent::Run(_)
+                | FollowEvent::Fleet(_)
+                | FollowEvent::Lines(_)
+                | FollowEvent::FleetLines(_) => {}
             }
             Ok(())
         })

@@ -386,6 +386,7 @@ fn instance(view: &oast_model::fleet::InstanceView) -> v1::Instance {
         ),
         log_problem: view.logs.problem().unwrap_or_default().to_owned(),
         condition: InstanceCondition::of(view).as_str().to_owned(),
+        modified: view.guest.as_ref().is_some_and(|report| report.modified),
     }
 }
 

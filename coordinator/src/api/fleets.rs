@@ -360,7 +360,7 @@ impl ApiService {
     }
 
     /// Finds a rollout that the caller may see.
-    fn visible_rollout(
+    pub(super) fn visible_rollout(
         &self,
         view: &FarmView,
         id: RolloutId,

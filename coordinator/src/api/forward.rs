@@ -28,6 +28,16 @@ impl ApiService {
         let channel = self.farm.leader_channel();
         channel.map(Some).ok_or_else(status::no_leader)
     }
+
+    /// As [`ApiService::leader_channel`], on a connection of its own. Unread data fills a
+    /// connection's window, so a user who pauses a busy stream would block every forwarded call.
+    pub(super) fn leader_connection(&self, caller: &ApiCaller) -> Result<Option<Channel>, Status> {
+        if self.leader_channel(caller)?.is_none() {
+            return Ok(None);
+        }
+        let channel = self.farm.new_leader_channel();
+        channel.map(Some).ok_or_else(status::no_leader)
+    }
 }
 
 /// Builds the request that forwards a call to the leader.

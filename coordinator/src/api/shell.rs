@@ -1,9 +1,6 @@
 //! `OpenShell`: connects a user to a debug shell on a worker.
 
-use std::time::Duration;
-
 use futures_util::StreamExt as _;
-use oast_daemon::clock::timeout;
 use oast_model::ids::RunId;
 use oast_model::ledger::RunRecord;
 use oast_model::principal::AccessVerb;
@@ -12,7 +9,6 @@ use oast_proto::v1;
 use oast_proto::v1::runs_client::RunsClient;
 use oast_proto::v1::shell_input::Input;
 use oast_proto::v1::shell_output::Output;
-use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as From;
 use oast_proto::worker::v1::shell_to_worker::Message as To;
 use tonic::{Code, Status, Streaming};
@@ -20,13 +16,10 @@ use tracing::info;
 
 use super::auth::ApiCaller;
 use super::forward::forwarded_request;
+use super::relay::{first_message, messages, relay, resize};
 use super::runs::parse;
-use super::{ApiService, ResponseSender, ResponseStream, status};
+use super::{ApiService, ResponseStream, status};
 use crate::audit;
-use crate::leader::shells::ShellEnd;
-
-/// Timeout for the client's first message.
-const FIRST: Duration = Duration::from_secs(10);
 
 /// The state that a shell is opened on.
 struct ShellSource {
@@ -42,20 +35,15 @@ impl ApiService {
         caller: ApiCaller,
         mut input: Streaming<v1::ShellInput>,
     ) -> Result<ResponseStream<v1::ShellOutput>, Status> {
-        let first = timeout(&**self.farm.clock(), FIRST, input.message()).await;
-        let Ok(Some(v1::ShellInput {
-            input: Some(Input::Open(asked)),
-        })) = first.map_err(|late| Status::deadline_exceeded(late.to_string()))?
-        else {
+        let first = first_message(&**self.farm.clock(), &mut input).await?;
+        let Some(Input::Open(asked)) = first.and_then(|first| first.input) else {
             return Err(status::invalid("input", "a shell begins with `open`"));
         };
-        if let Some(leader) = self.leader_channel(&caller)? {
+        if let Some(leader) = self.leader_connection(&caller)? {
             let first = v1::ShellInput {
                 input: Some(Input::Open(asked)),
             };
-            let rest = input.take_while(|message| std::future::ready(message.is_ok()));
-            let rest = rest.filter_map(|message| std::future::ready(message.ok()));
-            let all = futures_util::stream::iter([first]).chain(rest);
+            let all = futures_util::stream::iter([first]).chain(messages(input));
             let mut leader = RunsClient::new(leader);
             let passed = leader.open_shell(forwarded_request(all, &caller)?).await?;
             return Ok(Box::pin(passed.into_inner()));
@@ -77,12 +65,47 @@ impl ApiService {
         let object = format!("run {id} before step {step}, on worker {}", end.worker);
         let opened = audit::action(&caller.principal, "opened a shell in", object, Some(team));
         self.notes.add(opened);
-        let size = asked.size.unwrap_or_default();
-        Ok(self.stream_to(&caller, "shell", move |sender| async move {
-            send_to_worker(&end, To::Size(size_of(&size))).await;
-            relay_shell(end, input, sender, u32::from(step), title).await
+        let size = resize(asked.size.unwrap_or_default());
+        let typed = messages(input).filter_map(|message| {
+            std::future::ready(match message.input {
+                Some(Input::Typed(bytes)) => Some(To::Typed(bytes)),
+                Some(Input::Size(size)) => Some(resize(size)),
+                Some(Input::Open(_)) | None => None,
+            })
+        });
+        // The shell ends with the user's input.
+        let input = futures_util::stream::iter([size]).chain(typed);
+        let opened = v1::ShellOpened {
+            worker: end.worker.clone(),
+            step: u32::from(step),
+            title,
+            script: String::new(),
+        };
+        Ok(self.stream_to(&caller, "shell", move |sender| {
+            relay(end, input, sender, move |message| {
+                for_user(message, &opened)
+            })
         }))
     }
+}
+
+fn for_user(message: From, opened: &v1::ShellOpened) -> Result<Option<v1::ShellOutput>, Status> {
+    let output = match message {
+        From::Started(started) => Output::Opened(v1::ShellOpened {
+            script: started.script,
+            ..opened.clone()
+        }),
+        From::Printed(bytes) => Output::Printed(bytes),
+        From::Exit(code) => Output::Exit(code),
+        From::Failed(why) => {
+            let message = format!("{} opens no shell: {why}", opened.worker);
+            return Err(status::error(Code::FailedPrecondition, "NO_SHELL", message));
+        }
+        From::Id(_) | From::Stderr(_) | From::Lines(_) | From::Moved(_) => return Ok(None),
+    };
+    Ok(Some(v1::ShellOutput {
+        output: Some(output),
+    }))
 }
 
 /// The state before the given step, or by default before the failed step.
@@ -143,73 +166,4 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
             below: layer.manifest,
         },
     })
-}
-
-fn size_of(size: &v1::TerminalSize) -> wire::ShellSize {
-    wire::ShellSize {
-        columns: size.columns,
-        rows: size.rows,
-    }
-}
-
-async fn send_to_worker(end: &ShellEnd, message: To) {
-    let message = wire::ShellToWorker {
-        message: Some(message),
-    };
-    // Ignore errors: the receiving side detects a disconnected worker.
-    let _ = end.to.send(Ok(message)).await;
-}
-
-/// Relays messages in both directions until one side ends.
-async fn relay_shell(
-    mut end: ShellEnd,
-    mut input: Streaming<v1::ShellInput>,
-    sender: ResponseSender<v1::ShellOutput>,
-    step: u32,
-    title: String,
-) -> Result<(), Status> {
-    loop {
-        let output = tokio::select! {
-            said = end.from.message() => match said {
-                Ok(Some(message)) => match message.message {
-                    Some(From::Started(started)) => Output::Opened(v1::ShellOpened {
-                        worker: end.worker.clone(),
-                        step,
-                        title: title.clone(),
-                        script: started.script,
-                    }),
-                    Some(From::Printed(bytes)) => Output::Printed(bytes),
-                    Some(From::Exit(code)) => Output::Exit(code),
-                    Some(From::Failed(why)) => {
-                        let message = format!("{} opens no shell: {why}", end.worker);
-                        return Err(status::error(Code::FailedPrecondition, "NO_SHELL", message));
-                    }
-                    Some(From::Id(_)) | None => continue,
-                },
-                _ => {
-                    let message = format!("the connection to {} broke", end.worker);
-                    return Err(status::error(Code::Unavailable, "NO_WORKER", message));
-                }
-            },
-            typed = input.message() => match typed {
-                Ok(Some(message)) => {
-                    match message.input {
-                        Some(Input::Typed(bytes)) => send_to_worker(&end, To::Typed(bytes)).await,
-                        Some(Input::Size(size)) => send_to_worker(&end, To::Size(size_of(&size))).await,
-                        Some(Input::Open(_)) | None => {}
-                    }
-                    continue;
-                }
-                // The user disconnected, which ends the shell.
-                _ => return Ok(()),
-            },
-        };
-        let over = matches!(output, Output::Exit(_));
-        let output = v1::ShellOutput {
-            output: Some(output),
-        };
-        if sender.send(Ok(output)).await.is_err() || over {
-            return Ok(());
-        }
-    }
 }

@@ -3,6 +3,7 @@
 mod access;
 mod audited;
 mod changes;
+mod diagnosis;
 mod expiry;
 mod group;
 mod hosted;
@@ -42,6 +43,7 @@ use oast_model::principal::Principal;
 use oast_model::schedule::SchedulableWorker;
 use oast_proto::v1;
 use oast_proto::v1::changes_client::ChangesClient;
+use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::images_client::ImagesClient;
 use oast_proto::v1::operator_client::OperatorClient;
@@ -103,6 +105,14 @@ impl LeaderSight for Eye {
 
     fn sessions(&self) -> Vec<SchedulableWorker> {
         Vec::new()
+    }
+
+    fn diagnose(
+        &self,
+        _fleet: FleetName,
+        order: oast_proto::worker::v1::open_shell::Diagnosis,
+    ) -> futures_util::future::BoxFuture<'_, Result<crate::leader::shells::ShellEnd, Status>> {
+        Box::pin(std::future::ready(Ok(diagnosis::scripted_worker(order))))
     }
 }
 
@@ -447,6 +457,10 @@ impl Member {
         if let Some(running) = self.running.take() {
             running.join();
         }
+    }
+
+    fn diagnosis(&self, token: &str) -> DiagnosisClient<Authenticated> {
+        DiagnosisClient::with_interceptor(self.channel.clone(), Shown(token.into()))
     }
 
     fn fleets(&self, token: &str) -> FleetsClient<Authenticated> {

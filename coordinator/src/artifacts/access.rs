@@ -1,8 +1,9 @@
 //! Authorizes a certificate-authenticated worker's store access, based on its leases.
 
+use oast_artifacts::SegmentKey;
 use oast_model::artifact::ArtifactRef;
 use oast_model::feature::Feature;
-use oast_model::ids::{RunId, TaskId};
+use oast_model::ids::{LeaseToken, RunId, TaskId};
 use oast_model::ledger::{Ledger, RunRecord};
 use oast_model::task::Task;
 use oast_model::time::Timestamp;
@@ -72,6 +73,14 @@ pub(super) fn works_for_owner(view: &Ledger, worker: &CertificateName, repositor
     })
 }
 
+/// Whether a worker holds this lease, for a batch of the fleet with this external name.
+fn changes_fleet(view: &Ledger, worker: &CertificateName, fleet: &str, token: LeaseToken) -> bool {
+    let lease = view.leases().get(&token);
+    let lease = lease.filter(|lease| lease.worker.as_str() == worker.name());
+    let order = lease.and_then(|lease| view.tasks().get(&lease.task)?.kind.batch());
+    order.is_some_and(|order| order.fleet.external() == fleet)
+}
+
 /// Whether a log belongs to an attempt of this worker. The attempt may have ended, because its last
 /// lines can arrive after its report.
 pub(super) fn owns_log(
@@ -81,6 +90,19 @@ pub(super) fn owns_log(
     log: &AppendLogRequest,
     now: Timestamp,
 ) -> Result<bool, ArchiveError> {
+    let key = SegmentKey {
+        run: log.run.clone(),
+        task: log.task.clone(),
+        attempt: log.attempt,
+    };
+    if let Some((fleet, token)) = key.evidence_owner() {
+        return Ok(changes_fleet(
+            view,
+            worker,
+            fleet,
+            LeaseToken::from_u64(token),
+        ));
+    }
     let is_own = |task: &Task| {
         task.id.to_string() == log.task
             && task.attempts.iter().any(|attempt| {

@@ -11,6 +11,7 @@ use oast_model::names::{FleetName, TeamName};
 use oast_model::schedule::{SchedulableWorker, SchedulingRules};
 use oast_model::task::ShellOrder;
 use oast_model::time::Timestamp;
+use oast_proto::worker::v1::open_shell::Diagnosis;
 use tonic::Status;
 
 use crate::leader::reservations::SlotReservation;
@@ -64,6 +65,15 @@ pub trait LeaderSight: Send + Sync + 'static {
         near: Digest,
     ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
         let _ = (order, team, near);
+        Box::pin(async { Err(status::no_leader()) })
+    }
+    /// Opens a fleet's logs, or runs a command in an instance, through the worker that watches it.
+    fn diagnose(
+        &self,
+        fleet: FleetName,
+        order: Diagnosis,
+    ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
+        let _ = (fleet, order);
         Box::pin(async { Err(status::no_leader()) })
     }
 }

@@ -1,16 +1,17 @@
-//! Debug shells: the leader requests a shell, the worker calls back, and the leader connects the
-//! two streams.
+//! Streams between a user and a worker: debug shells, a fleet's logs, and commands in instances. The
+//! leader requests one, the worker calls back, and the leader connects the two streams.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::stream::BoxStream;
 use oast_daemon::clock::timeout;
 use oast_model::codec::Packed as _;
 use oast_model::digest::Digest;
 use oast_model::feature::{Feature, UsesFeatures};
 use oast_model::ledger::Command;
-use oast_model::names::TeamName;
+use oast_model::names::{FleetName, TeamName, WorkerName};
 use oast_model::task::ShellOrder;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::shell_from_worker::Message as FromMessage;
@@ -20,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::{Code, Status, Streaming};
 
 use super::LeaderService;
+use super::term_state::SessionId;
 use crate::status;
 
 /// How long a worker may take to call back.
@@ -32,7 +34,7 @@ pub struct ShellEnd {
     /// The worker's name.
     pub worker: String,
     /// Output from the shell.
-    pub from: Streaming<wire::ShellFromWorker>,
+    pub from: BoxStream<'static, Result<wire::ShellFromWorker, Status>>,
     /// Input to the shell. Dropping it ends the shell.
     pub to: mpsc::Sender<Result<wire::ShellToWorker, Status>>,
 }
@@ -105,18 +107,48 @@ impl LeaderService {
                 .write_as_leader(Command::GrantShell { worker, run })
                 .await?;
         }
+        let request = wire::OpenShell {
+            order: order.pack().into(),
+            ..wire::OpenShell::default()
+        };
+        self.call_worker(session, &worker, request).await
+    }
+
+    /// Passes a request for logs or a command to the worker that watches the fleet.
+    pub(super) async fn open_diagnosis(
+        &self,
+        fleet: FleetName,
+        order: wire::open_shell::Diagnosis,
+    ) -> Result<ShellEnd, Status> {
+        let found = self.reconciler().term_state().watcher(&fleet);
+        let (session, worker) = found.ok_or_else(|| {
+            let message = format!("no worker watches fleet `{fleet}`");
+            status::error(Code::Unavailable, "NO_WORKER", message)
+        })?;
+        let request = wire::OpenShell {
+            diagnosis: Some(order),
+            ..wire::OpenShell::default()
+        };
+        self.call_worker(session, &worker, request).await
+    }
+
+    /// Sends the request with a new id, and waits for the worker's call.
+    async fn call_worker(
+        &self,
+        session: SessionId,
+        worker: &WorkerName,
+        request: wire::OpenShell,
+    ) -> Result<ShellEnd, Status> {
         let now = self.clock.wall().as_millis();
         let (id, answer) = self.shells.expect(now, worker.as_str());
-        let order = order.pack().into();
-        let sent = self.send(session, Message::Shell(wire::OpenShell { id, order }));
+        let sent = self.send(session, Message::Shell(wire::OpenShell { id, ..request }));
         let answer = match sent {
             true => timeout(&*self.clock, ANSWER, answer).await.ok(),
             false => None,
         };
         self.shells.waiting().by_id.remove(&id);
         answer.and_then(Result::ok).ok_or_else(|| {
-            let message =
-                format!("{worker} did not open a shell in time; it may be an older version");
+            let message = format!("{worker} did not respond in time; it may be an older version");
             status::error(Code::Unavailable, "NO_WORKER", message)
         })
     }
@@ -143,6 +175,7 @@ impl LeaderService {
             ));
         }
         let (to, hears) = mpsc::channel(QUEUE);
+        let from = Box::pin(from);
         let end = ShellEnd { worker, from, to };
         waits
             .send(end)

@@ -236,6 +236,12 @@ impl TermState {
             .map(|(id, connected)| (id, connected.session.worker.clone()))
     }
 
+    /// The worker that watches a fleet.
+    pub(super) fn watcher(&self, fleet: &FleetName) -> Option<(SessionId, WorkerName)> {
+        let id = self.seen.get(fleet)?.by;
+        Some((id, self.sessions.get(&id)?.session.worker.clone()))
+    }
+
     /// Time since a worker incarnation was last heard from, within this term.
     pub fn silence(&self, worker: &WorkerName, incarnation: u64, now: Duration) -> Duration {
         let heard = self.heard.get(&(worker.clone(), incarnation)).copied();

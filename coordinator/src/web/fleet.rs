@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::actions::{PageAction, button, promote_version, roll_back};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{log_links, rollout, words};
+use super::{diagnosis, log_links, rollout, words};
 use crate::api::ApiService;
 
 /// Up to this many instances are drawn as large, labelled squares. Larger fleets get small ones.
@@ -85,7 +85,10 @@ pub(super) async fn load(
         @if may { (button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
         @if may { (button(visitor, freeze, &fleet.name, fleet.seq)) }
     };
-    let content = page(&fleet, &rollouts.rollouts, &acts);
+    let [usage, failures] = diagnosis::of_fleet(api, visitor, &fleet.name).await;
+    let content = page(&fleet, &rollouts.rollouts, &acts)
+        .with_after("instances", "usage", usage)
+        .with_after("usage", "failures", failures);
     Ok(match log_links::options(api, &fleet) {
         Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),
         None => content,
@@ -196,7 +199,7 @@ pub(super) fn instances(fleet: &v1::Fleet) -> Markup {
         (grid(fleet))
         @if !troubled.is_empty() {
             ul.troubled { @for instance in troubled { li {
-                b { (instance.name) } " " (state(instance).1) " "
+                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } { (instance.name) } } " " (state(instance).1) " "
                 (words::version(&instance.version)) " " span.quiet { (instance.note) }
             } } }
         }

@@ -73,6 +73,15 @@ impl PageContent {
         self
     }
 
+    /// Adds a live part directly after the part `earlier`.
+    pub(super) fn with_after(self, earlier: &str, id: &'static str, body: Markup) -> PageContent {
+        let mut page = self.with(id, body);
+        if let Some(place) = page.parts.iter().position(|part| part.id == earlier) {
+            page.parts[place + 1..].rotate_right(1);
+        }
+        page
+    }
+
     /// Adds a part that is never updated.
     pub(super) fn with_still(self, id: &'static str, body: Markup) -> PageContent {
         let mut page = self.with(id, body);

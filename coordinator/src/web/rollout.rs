@@ -10,7 +10,7 @@ use tonic::Status;
 use super::actions::{PageAction, button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{fleet, log_links, runs, session, words};
+use super::{diagnosis, fleet, log_links, runs, session, words};
 use crate::api::ApiService;
 
 /// Phases of a rollout that has not ended.
@@ -100,7 +100,8 @@ pub(super) async fn load(
     let logs = fleet
         .as_ref()
         .and_then(|fleet| log_links::options(api, fleet));
-    let content = page(&rollout, fleet, &acts);
+    let evidence = diagnosis::of_rollouts(api, visitor, std::slice::from_ref(&rollout)).await;
+    let content = page(&rollout, fleet, &acts).with_after("about", "evidence", evidence);
     let now_ms = api.farm.clock().wall().as_millis();
     Ok(match logs {
         Some(logs) => content.with("logs", log_links::of_rollout(&logs, &rollout, now_ms)),

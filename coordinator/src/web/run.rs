@@ -10,7 +10,7 @@ use tonic::Status;
 use super::actions::{PageAction, button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{ansi, log, runs, waterfall, words};
+use super::{ansi, diagnosis, log, runs, waterfall, words};
 use crate::api::ApiService;
 
 /// Rollouts of a run that are shown in its graph.
@@ -44,7 +44,8 @@ pub(super) async fn load(
         @if may && !run.ended { (button(visitor, PageAction::CancelRun, &run.id, run.seq)) }
         @if may && run.ended && run.version.is_empty() { (button(visitor, PageAction::RetryRun, &run.id, run.seq)) }
     };
-    let page = page(&run, &rollouts, now, &acts);
+    let evidence = diagnosis::of_rollouts(api, visitor, &rollouts).await;
+    let page = page(&run, &rollouts, now, &acts).with_after("about", "evidence", evidence);
     if !whole {
         return Ok(page);
     }

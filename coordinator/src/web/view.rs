@@ -17,14 +17,16 @@ use super::filters::mark_revoked;
 use super::live::{LiveViews, RenderPace};
 use super::page::{self, PageContent};
 use super::visitor::PageVisitor;
-use super::{activity, cluster, fleet, image, live, overview, rollout, run, runs, version, worker};
+use super::{
+    activity, cluster, fleet, image, instance, live, overview, rollout, run, runs, version, worker,
+};
 use crate::api::ApiService;
 
 /// The query that requests live updates.
 const LIVE: &str = "live";
 
 /// The router's page paths, which [`PageView::at`] parses.
-pub(crate) const PATHS: [&str; 14] = [
+pub(crate) const PATHS: [&str; 16] = [
     "/",
     "/runs",
     "/runs/{id}",
@@ -33,6 +35,8 @@ pub(crate) const PATHS: [&str; 14] = [
     "/fleets",
     "/fleets/{name}",
     "/fleets/{team}/{name}",
+    "/fleets/{name}/instances/{instance}",
+    "/fleets/{team}/{name}/instances/{instance}",
     "/images",
     "/images/{name}",
     "/images/{name}/{number}",
@@ -51,6 +55,8 @@ pub(super) enum PageView {
     Rollout(String),
     Fleets,
     Fleet(String),
+    /// The fleet and the instance.
+    Instance(String, String),
     Images,
     Image(String),
     /// Name, number, and the version that it is compared with.
@@ -71,6 +77,9 @@ impl PageView {
             ["rollouts"] => PageView::Rollouts(Query::try_from_uri(uri).ok()?.0),
             ["rollouts", id] => PageView::Rollout((*id).to_owned()),
             ["fleets"] => PageView::Fleets,
+            ["fleets", fleet @ .., "instances", name] if matches!(fleet.len(), 1 | 2) => {
+                PageView::Instance(fleet.join("/"), (*name).to_owned())
+            }
             ["images"] => PageView::Images,
             ["fleets" | "images", rest @ ..] => match (words[0], split_name(rest)?) {
                 ("fleets", (name, [])) => PageView::Fleet(name),
@@ -125,6 +134,7 @@ impl PageView {
             PageView::Rollout(id) => rollout::load(api, visitor, id).await,
             PageView::Fleets => fleet::load_all(api, visitor).await,
             PageView::Fleet(name) => fleet::load(api, visitor, name).await,
+            PageView::Instance(fleet, name) => instance::load(api, visitor, fleet, name).await,
             PageView::Images => image::load_all(api, visitor).await,
             PageView::Image(name) => image::load(api, visitor, name).await,
             PageView::Version(name, number, against) => {
@@ -142,6 +152,8 @@ impl PageView {
             // Instances change up to ten times a second during a watch.
             PageView::Rollout(_) | PageView::Fleet(_) => (75, 75),
             PageView::Run(_) => (250, 1000),
+            // Each refresh reads the instance's journal.
+            PageView::Instance(..) => (2000, 2000),
             PageView::Overview | PageView::Fleets | PageView::Workers | PageView::Cluster => {
                 (1000, 2000)
             }
@@ -224,6 +236,10 @@ mod tests {
             at("/images/pay/web"),
             Some(PageView::Image("pay/web".into()))
         );
+        let instance = PageView::Instance("pay/web".into(), "a-0".into());
+        assert_eq!(at("/fleets/pay/web/instances/a-0"), Some(instance));
+        let fleet = PageView::Fleet("instances/web".into());
+        assert_eq!(at("/fleets/instances/web"), Some(fleet));
         let version = PageView::Version("pay/web".into(), 3, None);
         assert_eq!(at("/images/pay/web/3"), Some(version));
         for absent in [

@@ -21,6 +21,7 @@
 
 mod blob;
 mod contents;
+mod evidence;
 mod logs;
 mod manifest;
 mod notes;
@@ -33,6 +34,7 @@ pub mod vhd;
 
 pub use blob::{BlobReader, ReadAt, StoredBlob};
 pub use contents::{ArtifactContents, ContentsError};
+pub use evidence::{EVIDENCE_BATCHES, EVIDENCE_PER_BATCH};
 pub use logs::{
     LogCourier, LogReader, LogRecord, LogSegmentError, LogStream, LogWriter, MAX_PAYLOAD_BYTES,
     MAX_SEGMENT_BYTES, ReadLogs,

@@ -28,6 +28,8 @@ pub enum ProcessExit {
     TimedOut,
     /// Interrupted by the user.
     Interrupted,
+    /// Only `fleet exec`: the exit code of the command that it ran.
+    Remote(u8),
 }
 
 /// Every code with its meaning, in order.
@@ -74,6 +76,7 @@ impl ProcessExit {
             ProcessExit::Halted => 78,
             ProcessExit::TimedOut => 124,
             ProcessExit::Interrupted => 130,
+            ProcessExit::Remote(code) => code as i32,
         }
     }
 }

@@ -25,6 +25,7 @@ mod derived;
 mod dispatch;
 mod drained;
 mod dry_run;
+mod evidence;
 mod expiry;
 mod fault;
 mod fleet_secrets;

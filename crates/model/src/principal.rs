@@ -150,6 +150,8 @@ pub enum AccessVerb {
     Manage,
     /// Set a fleet's rollout policy aside, or skip its soaks and gates.
     Override,
+    /// Run a command in an instance, which can read its secrets.
+    Exec,
     /// Report work done under a lease.
     Report,
     /// Decide as the leader: grant, expire, begin, conclude.
@@ -165,6 +167,7 @@ impl AccessVerb {
             AccessVerb::Rollout => "steer rollouts",
             AccessVerb::Manage => "manage resources",
             AccessVerb::Override => "override a fleet's rollout policy",
+            AccessVerb::Exec => "run commands in instances",
             AccessVerb::Report => "report work",
             AccessVerb::Lead => "lead",
         }
@@ -175,9 +178,11 @@ impl AccessVerb {
         match self {
             AccessVerb::View => TeamRole::Viewer,
             AccessVerb::Run | AccessVerb::Rollout => TeamRole::Operator,
-            AccessVerb::Manage | AccessVerb::Override | AccessVerb::Report | AccessVerb::Lead => {
-                TeamRole::Admin
-            }
+            AccessVerb::Manage
+            | AccessVerb::Override
+            | AccessVerb::Exec
+            | AccessVerb::Report
+            | AccessVerb::Lead => TeamRole::Admin,
         }
     }
 }

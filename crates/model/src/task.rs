@@ -124,6 +124,17 @@ impl BatchOrder {
     }
 }
 
+/// Those of a batch's instances that belong to an earlier, failed batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedInstances {
+    /// The rollout of the failed batch.
+    pub rollout: RolloutId,
+    /// The instances. A removal names all of its own, which failed unless they run `good`.
+    pub instances: std::collections::BTreeSet<InstanceName>,
+    /// The fleet's good release.
+    pub good: Option<ReleaseRef>,
+}
+
 /// The owner of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

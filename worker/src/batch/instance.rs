@@ -1,6 +1,7 @@
 //! Moves one instance of a batch from its observed state to the desired state.
 
 mod crashes;
+mod evidence;
 mod services;
 
 use std::sync::OnceLock;
@@ -84,6 +85,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
 
     pub(super) async fn run(mut self) -> Result<(BatchInstance, Vec<GateReading>), AttemptError> {
         self.before = self.latest().and_then(|seen| version_of(&seen.image));
+        self.record_predecessor().await;
         let mut readings = Vec::new();
         let (good, note) = match self.converge(&mut readings).await {
             Ok(note) => (true, note),
@@ -94,6 +96,9 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             Err(InstanceFailure::Halt(halt)) => return Err(halt),
         };
         self.log(&note);
+        if !good {
+            self.record_failure(&note).await;
+        }
         let instance = BatchInstance {
             name: self.name.clone(),
             before: self.before,

@@ -111,6 +111,7 @@ impl Bench {
             healthy_deadline: Duration::from_secs(20),
             good: None,
             daemons: Vec::new(),
+            failed: None,
             settings: None,
         }
     }

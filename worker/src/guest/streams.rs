@@ -108,11 +108,23 @@ impl StatusStreams {
         &self.shared.daemons
     }
 
-    /// The running instances that have a daemon.
-    pub(crate) fn instances(&self) -> Vec<(InstanceName, InstanceObservation)> {
+    /// The instance of this name, if it runs and has a daemon.
+    pub(crate) fn instance(&self, name: &InstanceName) -> Option<InstanceObservation> {
+        let table = locked(&self.state);
+        table
+            .streams
+            .get(name)
+            .map(|stream| stream.instance.clone())
+    }
+
+    /// Describes each running instance that has a daemon, from its machine and its latest report.
+    pub(crate) fn map_instances<T>(
+        &self,
+        describe: impl Fn(&InstanceName, &InstanceObservation, &GuestReport) -> T,
+    ) -> Vec<T> {
         let table = locked(&self.state);
         let all = table.streams.iter();
-        all.map(|(name, stream)| (name.clone(), stream.instance.clone()))
+        all.map(|(name, one)| describe(name, &one.instance, &locked(&one.slot.state).report))
             .collect()
     }
 

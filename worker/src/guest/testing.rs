@@ -10,10 +10,10 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_guest_protocol::{
-    GuestExit, GuestKeyPair, GuestMode, GuestRefusal, GuestRefusalKind, GuestRelease, GuestReply,
-    GuestRequest, GuestRight, GuestService, GuestServiceState, GuestStatus, GuestTicket,
-    InstanceIdentity, InstanceProof, ProcessEnd, SessionBinding, WireBytes, WorkerHello, frame,
-    tls,
+    GuestExec, GuestExecInput, GuestExit, GuestKeyPair, GuestLogLine, GuestMode, GuestRefusal,
+    GuestRefusalKind, GuestRelease, GuestReply, GuestRequest, GuestRight, GuestService,
+    GuestServiceState, GuestStatus, GuestStream, GuestTicket, InstanceIdentity, InstanceProof,
+    ProcessEnd, SessionBinding, WireBytes, WorkerHello, frame, tls,
 };
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -156,6 +156,8 @@ impl FakeDaemon {
         let request: GuestRequest = read(&mut stream).await?;
         let is_watch = matches!(request, GuestRequest::Watch { .. });
         match request {
+            GuestRequest::Logs(_) => return send_log(&mut stream).await,
+            GuestRequest::Exec(command) => return echo(&mut stream, command).await,
             GuestRequest::Install { release, mode } => self.install(*release, mode),
             GuestRequest::SetMode { mode } if mode != self.status.borrow().mode => {
                 self.note(&format!("{mode:?}"));
@@ -173,6 +175,27 @@ impl FakeDaemon {
             }
         }
     }
+}
+
+/// Sends more and longer lines than were asked for.
+async fn send_log(stream: &mut TlsStream<DuplexStream>) -> io::Result<()> {
+    let line = |number: u32| GuestLogLine {
+        text: format!("{number} {}", "x".repeat(2_000)),
+        ..GuestLogLine::default()
+    };
+    write(stream, GuestReply::Lines((0..300).map(line).collect())).await?;
+    write(stream, GuestReply::End).await
+}
+
+/// A command that prints its user as an error, copies its input, and is killed when that ends.
+async fn echo(stream: &mut TlsStream<DuplexStream>, command: GuestExec) -> io::Result<()> {
+    let output = |stream, data| GuestReply::Output { stream, data };
+    let user = command.user.unwrap_or_default().into_bytes();
+    write(stream, output(GuestStream::Stderr, user.into())).await?;
+    while let GuestExecInput::Stdin(data) = read(stream).await? {
+        write(stream, output(GuestStream::Stdout, data)).await?;
+    }
+    write(stream, GuestReply::Exited(ProcessEnd::Signal(9))).await
 }
 
 async fn read<T: DeserializeOwned>(stream: &mut TlsStream<DuplexStream>) -> io::Result<T> {

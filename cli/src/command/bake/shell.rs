@@ -2,14 +2,13 @@
 //!
 //! Without a terminal, standard input is forwarded and EOF ends the shell, so it can be scripted.
 
-use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 use oast_proto::v1::shell_input::Input;
 use oast_proto::v1::shell_output::Output;
-use rustix::termios::{OptionalActions, Termios};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,6 +18,7 @@ use crate::command::watch::run_id;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{note, plain};
+use crate::terminal::{RawTerminal, forward_input, size};
 
 /// Capacity of the type-ahead queue.
 const QUEUE: usize = 64;
@@ -27,31 +27,6 @@ const END: u8 = 4;
 /// A terminal discards an EOF that arrives before its shell reads input, or while a command runs.
 /// EOF is therefore resent at this interval until the shell exits.
 const END_AGAIN: Duration = Duration::from_millis(500);
-
-/// Puts the terminal into raw mode, and restores it on drop.
-struct RawTerminal(Option<Termios>);
-
-impl RawTerminal {
-    fn new() -> RawTerminal {
-        let stdin = std::io::stdin();
-        let before = rustix::termios::tcgetattr(&stdin).ok();
-        if let Some(before) = &before {
-            let mut raw = before.clone();
-            raw.make_raw();
-            // If this fails, keys are echoed twice, which is not worth an error.
-            let _ = rustix::termios::tcsetattr(&stdin, OptionalActions::Now, &raw);
-        }
-        RawTerminal(before)
-    }
-}
-
-impl Drop for RawTerminal {
-    fn drop(&mut self) {
-        if let Some(before) = &self.0 {
-            let _ = rustix::termios::tcsetattr(std::io::stdin(), OptionalActions::Now, before);
-        }
-    }
-}
 
 /// Opens a shell and waits until it exits.
 pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Result<ProcessExit> {
@@ -142,37 +117,16 @@ fn input(input: Input) -> v1::ShellInput {
     v1::ShellInput { input: Some(input) }
 }
 
-fn size() -> v1::TerminalSize {
-    match rustix::termios::tcgetwinsize(std::io::stdout()) {
-        Ok(size) if size.ws_col > 0 => v1::TerminalSize {
-            columns: size.ws_col.into(),
-            rows: size.ws_row.into(),
-        },
-        _ => v1::TerminalSize {
-            columns: 80,
-            rows: 24,
-        },
-    }
-}
-
-/// Forwards keys from a dedicated thread, because a terminal read cannot be cancelled and must not
-/// block the program's exit.
 fn read_keys(typed: mpsc::Sender<v1::ShellInput>, interactive: bool) -> std::io::Result<()> {
-    let read = move || {
-        let mut stdin = std::io::stdin().lock();
-        let mut piece = [0; 4096];
-        while let Ok(length @ 1..) = stdin.read(&mut piece) {
-            let bytes = piece[..length].to_vec().into();
-            if typed.blocking_send(input(Input::Typed(bytes))).is_err() {
-                return;
+    let last = typed.clone();
+    let keys = |bytes: &[u8]| input(Input::Typed(bytes.to_vec().into()));
+    forward_input(
+        move |bytes| typed.blocking_send(keys(bytes)).is_ok(),
+        move || {
+            while !interactive && last.blocking_send(keys(&[END])).is_ok() {
+                // Avoid the runtime's clock, because the runtime may have stopped by now.
+                std::thread::park_timeout(END_AGAIN);
             }
-        }
-        let end = || input(Input::Typed(vec![END].into()));
-        while !interactive && typed.blocking_send(end()).is_ok() {
-            // Avoid the runtime's clock, because the runtime may have stopped by now.
-            std::thread::park_timeout(END_AGAIN);
-        }
-    };
-    let thread = std::thread::Builder::new().name("keys".to_owned());
-    thread.spawn(read).map(drop)
+        },
+    )
 }

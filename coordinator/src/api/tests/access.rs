@@ -458,6 +458,7 @@ async fn fleets(table: &mut Table) {
         fleets.restart_fleet,
         restart()
     );
+    diagnosis(table).await;
     let abort = || v1::AbortRolloutRequest {
         rollout: rollout.clone(),
         ..v1::AbortRolloutRequest::default()
@@ -481,6 +482,55 @@ async fn fleets(table: &mut Table) {
         "-nndyyy",
         fleets.begin_rollout,
         begin()
+    );
+}
+
+async fn diagnosis(table: &mut Table) {
+    let fleet = || "web-prod".to_owned();
+    let logs = || v1::TailFleetLogsRequest {
+        fleet: fleet(),
+        ..v1::TailFleetLogsRequest::default()
+    };
+    row!(
+        table,
+        "Diagnosis.TailFleetLogs",
+        "-nnyyyy",
+        diagnosis.tail_fleet_logs,
+        logs()
+    );
+    let usage = || v1::GetFleetUsageRequest { fleet: fleet() };
+    row!(
+        table,
+        "Diagnosis.GetFleetUsage",
+        "-nnyyyy",
+        diagnosis.get_fleet_usage,
+        usage()
+    );
+    let evidence = || v1::ListEvidenceRequest {
+        fleet: fleet(),
+        ..v1::ListEvidenceRequest::default()
+    };
+    row!(
+        table,
+        "Diagnosis.ListEvidence",
+        "-nnyyyy",
+        diagnosis.list_evidence,
+        evidence()
+    );
+    let exec = || {
+        tokio_stream::iter([v1::ExecInput {
+            input: Some(v1::exec_input::Input::Open(v1::ExecRequest {
+                fleet: fleet(),
+                ..v1::ExecRequest::default()
+            })),
+        }])
+    };
+    row!(
+        table,
+        "Diagnosis.ExecCommand",
+        "-nnddyy",
+        diagnosis.exec_command,
+        exec()
     );
 }
 
@@ -911,6 +961,7 @@ async fn every_page_shows_a_team_its_own_and_nobody_anything() {
         };
         let place = path.replace("{id}", id).replace("{name}", name);
         let place = place.replace("{number}", "1").replace("{team}", "payments");
+        let place = place.replace("{instance}", "a-0");
         let others = if path.contains('{') { 404 } else { 200 };
         let mut codes = Vec::new();
         for cookie in &cookies {

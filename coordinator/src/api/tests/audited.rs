@@ -9,7 +9,7 @@ use oast_proto::v1;
 use super::{ADMIN, FLEET, Member, PATIENCE, http};
 use crate::audit;
 
-async fn records(member: &Member) -> Vec<v1::AuditRecord> {
+pub(super) async fn records(member: &Member) -> Vec<v1::AuditRecord> {
     let asked = v1::ListAuditRequest {
         after: Some(0),
         page_size: 500,

@@ -55,6 +55,16 @@ pub(super) async fn work(member: &Member, run: &str, outcome: AttemptOutcome) {
 
 /// Brings a run of `main` to a published version whose disk is `disk`.
 pub(super) async fn publish(leader: &Member, commit: char, disk: &[u8]) -> String {
+    publish_pipeline(leader, commit, disk, PIPELINE).await
+}
+
+/// The same with another pipeline file.
+pub(super) async fn publish_pipeline(
+    leader: &Member,
+    commit: char,
+    disk: &[u8],
+    file: &str,
+) -> String {
     let begin = Command::BeginIncarnation {
         worker: "w1".parse().unwrap(),
         incarnation: 1,
@@ -66,7 +76,7 @@ pub(super) async fn publish(leader: &Member, commit: char, disk: &[u8]) -> Strin
     let run = run.to_string();
     let stored = leader.artifacts.put_bytes(disk).unwrap();
     let packages = leader.artifacts.put_bytes(b"[]").unwrap();
-    let pipeline = oast_model::pipeline::parse("oast.yaml", PIPELINE)
+    let pipeline = oast_model::pipeline::parse("oast.yaml", file)
         .value
         .unwrap();
     let source = SourceOutput {

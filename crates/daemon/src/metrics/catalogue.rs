@@ -295,6 +295,12 @@ catalogue! {
         "A worker's connections to guest daemons, by result (ok, no_ticket, unreachable, unproven, refused).";
     GuestStreams = Gauge, "oast_guest_streams", ["state"],
         "Instances whose guest daemon a worker follows, by state (connected, disconnected).";
+    InstanceEvidence = Counter, "oast_instance_evidence_total", ["outcome"],
+        "Failed instances by the evidence that this worker collected (complete, partial, skipped).";
+    DiagnosisCalls = Counter, "oast_diagnosis_calls_total", ["kind", "outcome"],
+        "Calls for a fleet's logs and commands in instances on this worker, by kind (logs, exec) and outcome (accepted, refused).";
+    FleetLogLines = Counter, "oast_fleet_log_lines_total", ["outcome"],
+        "Lines of instances' logs that this worker read for users, by outcome (sent, dropped).";
     GateEvaluations = Counter, "oast_gate_evaluations_total", ["result"],
         "Gate evaluations before and during a soak, by result (open, shut, unknown).";
     ImageVersions = Gauge, "oast_image_versions", ["team"],

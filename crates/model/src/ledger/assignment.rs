@@ -253,6 +253,7 @@ impl Ledger {
             gates,
             healthy_deadline: fleet.strategy.healthy_deadline,
             daemons: self.daemons_of_batch(fleet),
+            failed: self.failed_instances(fleet, order).map(Box::new),
             settings: order
                 .release()
                 .and_then(|release| self.release_settings(&order.fleet, &release))

@@ -371,6 +371,9 @@ pub enum WorkOrder {
         /// What the instances receive with `image`, if that version has `app`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         settings: Option<Box<ReleaseSettings>>,
+        /// The instances whose evidence the worker stores before it changes them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failed: Option<Box<super::FailedInstances>>,
     },
     /// Delete a version's copies from the gallery.
     Unpublish {

@@ -1,5 +1,7 @@
 //! Batches and watches of versions that have a guest daemon.
 
+mod diagnosis;
+
 use std::sync::atomic::Ordering;
 
 use oast_daemon::metrics::MetricsRegistry;
@@ -276,7 +278,7 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
     watch(0);
     let has_release = |view: &InstanceView| view.guest.as_ref().unwrap().revision == Some(7);
     assert!(next_view(&observer, has_release).await.available());
-    assert_eq!(observer.daemons("web-prod").unwrap().1.len(), 1);
+    assert_eq!(observer.streams_of("web-prod").unwrap().count(), 1);
 
     watch(1);
     app.cloud.daemon("0").crash();

@@ -141,6 +141,7 @@ impl Town<'_> {
             healthy_deadline: Duration::from_secs(600),
             good: None,
             daemons: Vec::new(),
+            failed: None,
             settings: None,
         };
         let executor = BatchExecutor {

@@ -315,3 +315,25 @@ fn a_health_check_blocks_the_version_only_if_the_old_version_passes_it() {
     fail_batch(&mut world, None);
     assert!(!is_blocked(&world, 3));
 }
+
+#[test]
+fn a_rollback_names_the_instances_of_the_failed_batch_for_their_evidence() {
+    let mut world = serving(4, 3);
+    order_canary(&mut world);
+    let failed = |world: &World| {
+        let task = active(world).batches.last().expect("a batch").task;
+        let task = world.ledger.tasks().get(&task).expect("it is open");
+        let order = task.kind.batch().expect("an order");
+        world.ledger.failed_instances(record(world), order)
+    };
+    assert_eq!(failed(&world), None);
+    let canary = active(&world).batches[0].instances.clone();
+    assert!(world.work());
+    roll_back(&mut world, None).expect("accepted");
+    while active(&world).batches.len() < 2 {
+        assert!(world.reconcile());
+    }
+    let found = failed(&world).expect("the canary");
+    assert_eq!(Vec::from_iter(found.instances), canary);
+    assert_eq!(found.rollout, active(&world).id);
+}

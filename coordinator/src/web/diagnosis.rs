@@ -1,0 +1,282 @@
+//! The parts of pages that show what happens inside instances: usage, units, log lines and evidence.
+
+use maud::{Markup, html};
+use oast_proto::v1;
+use oast_proto::v1::diagnosis_server::Diagnosis as _;
+use tonic::Status;
+
+use super::visitor::PageVisitor;
+use super::{ansi, words};
+use crate::api::ApiService;
+
+/// Maximum instances in a fleet's table. Those with a problem come first.
+const ROWS: usize = 100;
+/// The lines of evidence that are shown without a click.
+const EXCERPT_LINES: usize = 30;
+
+pub(super) async fn load_usage(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    fleet: &str,
+) -> Result<v1::FleetUsage, Status> {
+    let asked = v1::GetFleetUsageRequest {
+        fleet: fleet.to_owned(),
+    };
+    let usage = api.get_fleet_usage(visitor.api_request(asked)).await?;
+    Ok(usage.into_inner())
+}
+
+/// The evidence of the rollouts that have a failed batch.
+pub(super) async fn of_rollouts(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    rollouts: &[v1::Rollout],
+) -> Markup {
+    let mut all = Vec::new();
+    for rollout in rollouts {
+        if rollout.batches.iter().any(|batch| batch.phase == "failed") {
+            let asked = v1::ListEvidenceRequest {
+                rollout: rollout.id.clone(),
+                ..v1::ListEvidenceRequest::default()
+            };
+            all.push(api.evidence_for_page(&visitor.caller, asked).await);
+        }
+    }
+    let all: Vec<&v1::InstanceEvidence> = all.iter().flat_map(|found| found.iter()).collect();
+    evidence(&all)
+}
+
+/// A fleet's usage, and its newest failed instances. Both are empty without the guest daemon.
+pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &str) -> [Markup; 2] {
+    let found = load_usage(api, visitor, fleet).await;
+    let asked = v1::ListEvidenceRequest {
+        fleet: fleet.to_owned(),
+        ..v1::ListEvidenceRequest::default()
+    };
+    let failed = api.evidence_for_page(&visitor.caller, asked).await;
+    let failures = html! {
+        @if !failed.is_empty() {
+            h2 { "Failed instances" }
+            ul.troubled { @for one in failed.iter() {
+                li { (headline(one)) " " span.quiet { (one.reason) } }
+            } }
+        }
+    };
+    [usage(&found.unwrap_or_default()), failures]
+}
+
+fn link(fleet: &str, instance: &str) -> Markup {
+    html! { a href={ "/fleets/" (fleet) "/instances/" (instance) } { (instance) } }
+}
+
+/// A release, linked to its version.
+pub(super) fn release(release: &str) -> Markup {
+    let (version, revision) = release.split_once('+').unwrap_or((release, ""));
+    html! {
+        (words::version(version))
+        @if !revision.is_empty() { span.quiet title="settings revision" { "+" (revision) } }
+    }
+}
+
+/// An instance's condition or a unit's state.
+pub(super) fn state(word: &str) -> Markup {
+    let (mark, class) = match word {
+        "serving" | "active" => ("✔", "good"),
+        "unhealthy" | "failed" | "restarting" => ("✖", "bad"),
+        "stopped" | "missing" | "drained" => ("–", "quiet"),
+        _ => ("●", "busy"),
+    };
+    html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (word) } }
+}
+
+/// The names of the figures, in the order of [`figures`].
+pub(super) const FIGURES: [&str; 5] = ["CPU", "Memory", "Restarts", "OOM kills", "Error lines"];
+
+/// CPU is a percentage of one core.
+pub(super) fn figures(figures: Option<v1::UsageFigures>) -> [String; 5] {
+    let Some(all) = figures else {
+        return ["–"; 5].map(str::to_owned);
+    };
+    let (used, limit) = (
+        words::size(all.memory_bytes),
+        words::size(all.memory_limit_bytes),
+    );
+    let percent = |cpu: u64| format!("{}.{} %", cpu / 10, cpu % 10);
+    [
+        all.cpu_millicores.map_or_else(|| "–".to_owned(), percent),
+        format!("{used} of {limit}"),
+        all.restarts.to_string(),
+        all.oom_kills.to_string(),
+        all.error_lines.to_string(),
+    ]
+}
+
+pub(super) fn modified() -> Markup {
+    html! { span.tag title="A user has run a command in it." { "modified" } }
+}
+
+fn usage(usage: &v1::FleetUsage) -> Markup {
+    let mut rows: Vec<&v1::InstanceUsage> = usage.instances.iter().collect();
+    if rows.len() > ROWS {
+        rows.sort_by_key(|one| {
+            one.condition == "serving" && one.unreachable.is_empty() && !one.modified
+        });
+        rows.truncate(ROWS);
+    }
+    let heads = html! { @for name in FIGURES { th.number { (name) } } };
+    let cells = |all| html! { @for cell in figures(all) { td.number { (cell) } } };
+    html! {
+        @if !rows.is_empty() {
+            h2 { "Services" }
+            table.rows {
+                thead { tr { th { "Release" } th { "In service" } (heads) } }
+                tbody { @for one in &usage.releases { tr {
+                    th scope="row" { (release(&one.release)) }
+                    td.wide { (one.serving) " of " (one.instances) }
+                    (cells(one.figures))
+                } "\n" } }
+            }
+            table.rows {
+                thead { tr { th { "Instance" } th { "Release" } th { "State" } (heads) } }
+                // One line per instance, so that a live page sends only those that changed.
+                tbody { @for one in &rows { tr {
+                    th scope="row" { (link(&usage.fleet, &one.name)) }
+                    td { (release(&one.release)) }
+                    td.wide {
+                        (state(&one.condition))
+                        @if one.modified { " " (modified()) }
+                        @if !one.unreachable.is_empty() { p.reason { "unreachable: " (one.unreachable) } }
+                    }
+                    (cells(one.figures))
+                } "\n" } }
+            }
+            @if usage.instances.len() > ROWS {
+                p.quiet { (ROWS) " of " (usage.instances.len()) " instances. " code { "oast fleet top " (usage.fleet) } " lists all." }
+            }
+        }
+    }
+}
+
+pub(super) fn units(units: &[v1::UnitStatus]) -> Markup {
+    html! {
+        table.rows {
+            thead { tr {
+                th { "Service" } th { "State" } th { "Last exit" }
+                th.number { "Restarts" } th.number { "OOM kills" }
+            } }
+            tbody { @for unit in units { tr {
+                th scope="row" { (unit.name) }
+                td { (state(&unit.state)) }
+                td.wide {
+                    (unit.last_exit)
+                    @if !unit.last_error.is_empty() { p.reason { code { (ansi::line(unit.last_error.as_bytes())) } } }
+                }
+                td.number { (unit.restarts) }
+                td.number { (unit.oom_kills) }
+            } } }
+        }
+    }
+}
+
+/// Log lines, each after its time of day in UTC and its unit.
+pub(super) fn lines(lines: &[v1::FleetLogLine]) -> Markup {
+    html! {
+        pre.details.log.journal tabindex="0" { code {
+            @for line in lines { @for part in line.text.trim_end_matches('\n').split('\n') {
+                span.err[line.error].farm[line.system] {
+                    i { (words::clock(line.at_us / 1000)) " " (line.unit) } (ansi::line(part.as_bytes()))
+                }
+                "\n"
+            } }
+        } }
+    }
+}
+
+fn headline(one: &v1::InstanceEvidence) -> Markup {
+    html! {
+        b { (link(&one.fleet, &one.instance)) } " " (release(&one.release)) " "
+        @match one.cause.as_str() {
+            "rolled_back" => { "was replaced after its batch failed" }
+            "unhealthy" => { "was replaced as unhealthy" }
+            _ => { "failed" }
+        }
+        " " span.count { (words::moment(one.at_ms)) }
+    }
+}
+
+/// What was stored about failed instances. Only the first one's last lines are unfolded.
+pub(super) fn evidence(all: &[&v1::InstanceEvidence]) -> Markup {
+    html! {
+        @if !all.is_empty() {
+            h2 { "Failed instances" }
+            ol.batches.evidence { @for (place, one) in all.iter().enumerate() { li.bad {
+                div.title { (headline(one)) }
+                @if !one.reason.is_empty() { p.problem { (one.reason) } }
+                @if !one.units.is_empty() { (units(&one.units)) }
+                @if !one.problem.is_empty() { p.note { "Incomplete: " (one.problem) } }
+                @let shown = if place == 0 { EXCERPT_LINES } else { 0 };
+                @let (folded, last) = one.lines.split_at(one.lines.len().saturating_sub(shown));
+                @if !folded.is_empty() {
+                    details {
+                        summary { (words::count(folded.len(), if last.is_empty() { "log line" } else { "earlier line" })) }
+                        (lines(folded))
+                    }
+                }
+                @if !last.is_empty() { (lines(last)) }
+            } } }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_an_instance_reports_stays_text() {
+        let bad = || "<img src=x>\u{1b}[2J".to_owned();
+        let one = v1::InstanceEvidence {
+            reason: bad(),
+            problem: bad(),
+            units: vec![v1::UnitStatus {
+                name: bad(),
+                last_exit: bad(),
+                last_error: bad(),
+                ..Default::default()
+            }],
+            lines: vec![
+                v1::FleetLogLine {
+                    unit: bad(),
+                    text: bad(),
+                    ..Default::default()
+                };
+                31
+            ],
+            ..Default::default()
+        };
+        let text = evidence(&[&one]).into_string();
+        assert!(!text.contains("<img") && text.contains("&lt;img src=x&gt;"));
+        assert!(text.contains("1 earlier line"), "{text}");
+        assert_eq!(evidence(&[]).into_string(), "");
+    }
+
+    #[test]
+    fn a_large_fleet_lists_its_troubled_instances() {
+        let instances = (0..150).map(|number| v1::InstanceUsage {
+            name: format!("a-{number}"),
+            condition: "serving".into(),
+            modified: number == 149,
+            ..Default::default()
+        });
+        let text = usage(&v1::FleetUsage {
+            fleet: "web".into(),
+            instances: instances.collect(),
+            releases: Vec::new(),
+        });
+        let text = text.into_string();
+        for part in ["/fleets/web/instances/a-149\"", ">modified<", "100 of 150"] {
+            assert!(text.contains(part), "{part}");
+        }
+        assert!(!text.contains("a-148"));
+    }
+}
