@@ -84,7 +84,7 @@ impl ConformanceSuite<'_> {
             if_match: None,
             held: false,
             given: None,
-            identity: None,
+            identity: Some(r#"{"oastGuest":{"authorities":[],"fleet":"conformance"}}"#.to_owned()),
             settings: None,
         }
     }
