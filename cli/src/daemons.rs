@@ -89,11 +89,12 @@ impl SecretSource for KeyVault {
             updated: secret.updated,
             not_before: secret.not_before.map(time),
             expires_at: secret.expires.map(time),
+            tags: secret.tags,
         });
         Ok(entries.collect())
     }
 
-    async fn value(&self, name: &str) -> Result<Secret<String>, String> {
+    async fn value(&self, name: &str) -> Result<(Secret<String>, String), String> {
         let value = self.0.value(name).await;
         value.map_err(|problem| problem.to_string())
     }

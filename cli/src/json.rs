@@ -118,6 +118,9 @@ shapes! {
         policy: Vec<String>, promotable: String, dropped: String,
         status: Option<StatusSummary>, rollout_status: Option<StatusSummary>, serving: u32,
         revoked: Vec<String>,
+        target_revision: u64, good_revision: u64, previous_revision: u64,
+        blocked_revisions: Vec<u64>, unreleased_settings: Vec<String>, settings_queued: bool,
+        outdated_secrets: Vec<String>,
     }
     FleetScaling {
         min_count: u32, max_count: u32, demand: Option<u32>, reason: String,
@@ -130,6 +133,7 @@ shapes! {
         name: String, version: String, state: String, healthy: bool, in_rotation: bool,
         direct: String, replaced: u32, note: String, zone: String, protected: String,
         condition: String, resource: String, log_agent: String, log_problem: String,
+        settings_revision: u64,
         modified: bool,
     }
     FleetLogLine {
@@ -165,6 +169,7 @@ shapes! {
         restarts: Vec<String>,
         policy_enforced: bool, overridden: Option<Signed>,
         status: Option<StatusSummary>,
+        from_revision: u64, to_revision: u64, settings: Vec<String>,
     }
     Said { what: String, signed: Option<Signed> }
     RolloutPlan {
@@ -172,6 +177,7 @@ shapes! {
         creates: u32, reimages: u32, drains: u32, deletes: u32, at_least_ms: u64, at_most_ms: u64,
         extra: Vec<String>, protected: Vec<String>, problem: String, warnings: Vec<String>,
         routes: Vec<String>,
+        from_revision: u64, to_revision: u64, settings: Vec<String>,
     }
     PlannedBatch { kind: String, instances: Vec<String>, soak_ms: u64, wave: u32 }
     FreezeResponse { changed: bool }
@@ -217,11 +223,13 @@ shapes! {
     ApplyResourceResponse {
         kind: String, name: String, revision: u64, created: bool, changes: Vec<FieldChange>,
         notes: Vec<String>,
+        plan: Option<RolloutPlan>, rollout: String, settings_notes: Vec<String>,
     }
     FieldChange { path: String, before: String, after: String }
     Secret {
         team: String, name: String, version: u64, set_at_ms: u64, set_by: String, branches: Vec<String>, repository: String,
         pipelines: Vec<String>, expires_at_ms: u64, problem: String,
+        fleet: String, running_version: u64,
     }
     FarmKeys {
         signing_keys: Vec<PublicSigningKey>, encryption_key: String, member: u64,

@@ -334,6 +334,7 @@ async fn set_up(
             document,
             validate_only: false,
             expected_revision: -1,
+            ..ApplyResourceRequest::default()
         };
         client
             .call(|member| {

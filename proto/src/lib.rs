@@ -15,6 +15,7 @@
 
 pub mod codec;
 pub mod fault;
+pub mod release;
 
 /// The protocol between the local provider and the local cloud.
 pub mod localcloud {

@@ -267,6 +267,7 @@ impl Farm {
             document: document.to_owned(),
             validate_only: false,
             expected_revision: -1,
+            ..ApplyResourceRequest::default()
         };
         let leader = self.leader().await?;
         let applied = self

@@ -133,6 +133,7 @@ async fn roles_and_teams_bound_what_a_token_may_do() -> Result<()> {
                         value: b"hush".to_vec().into(),
                         branches: None,
                         pipelines: None,
+                        ..SetSecretRequest::default()
                     }))
                     .await,
             ),
@@ -361,6 +362,7 @@ async fn apply(
         document: document.to_owned(),
         validate_only,
         expected_revision,
+        ..ApplyResourceRequest::default()
     };
     let applied = api.resources().apply_resource(call(request)).await;
     applied.map(tonic::Response::into_inner)

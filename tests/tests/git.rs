@@ -226,6 +226,7 @@ async fn files_of_lfs_are_pushed_to_the_farm_cloned_from_it_and_fetched_by_worke
         value: viewer.into_bytes().into(),
         branches: None,
         pipelines: None,
+        ..SetSecretRequest::default()
     };
     farm.api(1)?.resources().set_secret(call(secret)).await?;
     let url = format!("http://{}/git/web.git", farm.members()[1]);
@@ -282,6 +283,7 @@ async fn a_delivery_counts_once_and_only_when_it_is_signed() -> Result<()> {
         value: KEY.to_vec().into(),
         branches: None,
         pipelines: None,
+        ..SetSecretRequest::default()
     };
     farm.api(1)?.resources().set_secret(call(secret)).await?;
     // The shape that GitHub sends, cut to what stands at the top of it.

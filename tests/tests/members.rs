@@ -28,6 +28,7 @@ async fn write(farm: &Farm, name: &str, not: usize) -> Result<()> {
         document: team(name),
         validate_only: false,
         expected_revision: -1,
+        ..ApplyResourceRequest::default()
     };
     let written = until(name, START, async || {
         turn += 1;

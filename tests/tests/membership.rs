@@ -33,6 +33,7 @@ async fn write(farm: &Farm, stop: &AtomicBool) -> Result<u32> {
             document: team(number),
             validate_only: false,
             expected_revision: -1,
+            ..ApplyResourceRequest::default()
         };
         let mut turn = 0;
         until(&request.request_id, START, async || {

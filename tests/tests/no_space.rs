@@ -188,6 +188,7 @@ async fn a_member_with_a_full_disk_stays_readable_and_comes_back_by_itself() -> 
         document: TEAM.into(),
         validate_only: false,
         expected_revision: -1,
+        ..oast_proto::v1::ApplyResourceRequest::default()
     };
     api.resources().apply_resource(call(apply)).await?;
     let tree = api.upload(&[("oast.yaml", PIPELINE)]).await?;

@@ -13,6 +13,7 @@ use oast_model::resource::{Resource, ResourceKind, file};
 use oast_proto::v1;
 
 use super::block_on;
+use super::watch::await_rollout;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -28,6 +29,12 @@ pub struct Args {
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
+    /// Keep changed settings of fleets for their next version, instead of rolling them out
+    #[arg(long)]
+    hold: bool,
+    /// Wait for the rollouts that changed settings start, and fail if one does
+    #[arg(long, conflicts_with_all = ["hold", "dry_run"])]
+    wait: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -74,12 +81,18 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
     let client = args.connect.client()?;
     let mut shown = Vec::new();
     for resource in wanted {
-        shown.push(request_apply(&client, resource, None).await?);
+        shown.push(request_apply(&client, resource, None, args.hold).await?);
     }
     let differs = |answer: &v1::ApplyResourceResponse| answer.created || !answer.changes.is_empty();
     let open = shown.iter().filter(|answer| differs(answer)).count();
     for answer in &shown {
         note(render_diff(answer).trim_end());
+        if let Some(plan) = &answer.plan {
+            note(plain(plan.text.trim_end()));
+        }
+        for text in &answer.settings_notes {
+            note(plain(text));
+        }
     }
     if args.dry_run || open == 0 {
         if open == 0 {
@@ -97,7 +110,7 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
             continue;
         }
         let revision = i64::try_from(answer.revision).unwrap_or(i64::MAX);
-        match request_apply(&client, resource, Some(revision)).await {
+        match request_apply(&client, resource, Some(revision), args.hold).await {
             Ok(mut now) => {
                 now.created = answer.created;
                 note(format!(
@@ -106,6 +119,12 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
                 ));
                 for text in &now.notes {
                     note(text);
+                }
+                if !now.rollout.is_empty() && !args.wait {
+                    let id = &now.rollout;
+                    note(format!(
+                        "Rollout {id} brings its settings. Follow it: oast watch {id}"
+                    ));
                 }
                 done.push(now);
             }
@@ -120,7 +139,31 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
             }
         }
     }
-    print_results(args.output, done)
+    let exit = match args.wait {
+        true => await_rollouts(&client, &done).await?,
+        false => ProcessExit::Ok,
+    };
+    print_results(args.output, done)?;
+    Ok(exit)
+}
+
+/// Follows the rollouts that an apply has started, and fails if one of them does.
+async fn await_rollouts(
+    client: &FarmClient,
+    applied: &[v1::ApplyResourceResponse],
+) -> anyhow::Result<ProcessExit> {
+    let mut worst = ProcessExit::Ok;
+    for answer in applied.iter().filter(|answer| !answer.rollout.is_empty()) {
+        match await_rollout(client, &answer.rollout, None, None).await? {
+            (exit, None) => return Ok(exit),
+            (ProcessExit::Ok, _) => {}
+            (exit, Some(rollout)) => {
+                note(super::rollout::detail(&rollout).trim_end());
+                worst = exit;
+            }
+        }
+    }
+    Ok(worst)
 }
 
 /// Prints machine-readable output. The text output has already been printed.
@@ -143,12 +186,14 @@ async fn request_apply(
     client: &FarmClient,
     resource: &Resource,
     revision: Option<i64>,
+    hold: bool,
 ) -> anyhow::Result<v1::ApplyResourceResponse> {
     let request = v1::ApplyResourceRequest {
         request_id: random::request_id(),
         document: file::to_yaml(resource),
         validate_only: revision.is_none(),
         expected_revision: revision.unwrap_or(-1),
+        hold,
     };
     let answer = client
         .call(|member| {

@@ -11,7 +11,7 @@ mod top;
 use std::io::IsTerminal;
 
 use oast_daemon::exit::ProcessExit;
-use oast_proto::v1;
+use oast_proto::{release, v1};
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::{block_on, evidence};
@@ -241,6 +241,27 @@ fn log_agents(fleet: &json::Fleet) -> String {
     counts.collect::<Vec<_>>().join(", ")
 }
 
+/// The declared settings that no rollout has brought; empty if there are none.
+fn unreleased_settings(fleet: &json::Fleet) -> String {
+    let changes = fleet.unreleased_settings.join(", ");
+    match (changes.is_empty(), fleet.settings_queued) {
+        (true, _) => changes,
+        (false, true) => format!("next rollout: {changes}"),
+        (false, false) => format!("not rolled out: {changes}"),
+    }
+}
+
+fn outdated_secrets(fleet: &json::Fleet) -> String {
+    match fleet.outdated_secrets.as_slice() {
+        [] => String::new(),
+        names => format!(
+            "outdated: {} (`oast fleet restart {}`)",
+            names.join(", "),
+            fleet.name
+        ),
+    }
+}
+
 fn dash(text: &str) -> String {
     if text.is_empty() {
         "-".to_owned()
@@ -250,10 +271,16 @@ fn dash(text: &str) -> String {
 }
 
 fn detail(fleet: &json::Fleet) -> String {
-    let label = |version: &String| match fleet.revoked.contains(version) {
-        true => format!("{version} (revoked)"),
-        false => dash(version),
+    let label = |version: &String, revision: u64| {
+        let release = release::name(version, revision);
+        match fleet.revoked.contains(version) {
+            true => format!("{release} (revoked)"),
+            false => dash(&release),
+        }
     };
+    let blocked = fleet.blocked_revisions.iter();
+    let blocked = blocked.map(|revision| format!("settings {revision}"));
+    let barred: Vec<String> = fleet.barred.iter().cloned().chain(blocked).collect();
     let rollout = match (fleet.active_rollout.as_str(), fleet.last_rollout.as_str()) {
         ("", "") => String::new(),
         ("", last) => format!("{last} ({})", fleet.last_phase.replace('_', " ")),
@@ -278,17 +305,22 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Address", fleet.listen.clone()),
         ("Healthy", health(fleet)),
         ("Size", scaling::size(fleet)),
-        ("Target", label(&fleet.target)),
+        ("Target", label(&fleet.target, fleet.target_revision)),
         (
             "Good",
             if fleet.good.is_empty() {
                 String::new()
             } else {
-                label(&fleet.good)
+                label(&fleet.good, fleet.good_revision)
             },
         ),
-        ("Rollback to", fleet.previous_good.clone()),
-        ("Barred", fleet.barred.join(", ")),
+        (
+            "Rollback to",
+            release::name(&fleet.previous_good, fleet.previous_revision),
+        ),
+        ("Barred", barred.join(", ")),
+        ("Settings", unreleased_settings(fleet)),
+        ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
         ("Next", fleet.requested.clone()),
         ("Dropped", fleet.dropped.clone()),
@@ -319,7 +351,7 @@ fn detail(fleet: &json::Fleet) -> String {
         };
         [
             instance.name.clone(),
-            label(&instance.version),
+            label(&instance.version, instance.settings_revision),
             match instance.modified {
                 true => format!("{}, modified", instance.state),
                 false => instance.state.clone(),

@@ -93,7 +93,7 @@ async fn all(
         ListNoun::Teams => {
             resource::list(connect, output, Some(resource::KindArgument::Team)).await
         }
-        ListNoun::Secrets => secret::list(connect, output).await,
+        ListNoun::Secrets => secret::list(connect, output, None).await,
     }
 }
 

@@ -150,14 +150,18 @@ impl ProgressPrinter {
         let id = &rollout.id;
         if !self.phases.contains_key(id) {
             let from = if rollout.from.is_empty() {
-                "nothing"
+                "nothing".to_owned()
             } else {
-                rollout.from.as_str()
+                rollout.old_release()
             };
             note(format!(
                 "rollout {id} of {}: {from} -> {}",
-                rollout.fleet, rollout.to
+                rollout.fleet,
+                rollout.new_release()
             ));
+            for change in &rollout.settings {
+                note(format!("  {}", plain(change)));
+            }
         }
         for (place, batch) in rollout.batches.iter().enumerate() {
             let key = format!("{id}/{place}");

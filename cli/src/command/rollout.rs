@@ -11,7 +11,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_model::ids::RolloutId;
 use oast_model::units::TimeSpan;
-use oast_proto::v1;
+use oast_proto::{release, v1};
 
 use super::block_on;
 use super::evidence::{self, WithEvidence};
@@ -210,6 +210,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     let hint = format!("`oast image show {}` shows what is in it", rollout.to);
                     return Err(CliError::failed(message).hint(hint).into());
                 }
+                for change in &rollout.settings {
+                    note(format!("settings: {}", plain(change)));
+                }
                 let between =
                     DiffArgs::between(&rollout.from, &rollout.to, *packages, connect, output);
                 diff::run(&between).await
@@ -291,8 +294,8 @@ pub async fn list(
                         _ => rollout.id.clone(),
                     },
                     json::state(rollout.status.as_ref(), &rollout.phase),
-                    rollout.from.clone(),
-                    rollout.to.clone(),
+                    release::name(&rollout.from, rollout.from_revision),
+                    release::name(&rollout.to, rollout.to_revision),
                     rollout.run.clone(),
                     ago(rollout.began_at_ms),
                     took(rollout.began_at_ms, rollout.ended_at_ms),
@@ -369,13 +372,14 @@ pub async fn abort(
             .into());
     }
     let back = if before.from.is_empty() {
-        "nothing"
+        "nothing".to_owned()
     } else {
-        before.from.as_str()
+        before.old_release()
     };
     let question = format!(
         "Abort rollout {id}: fleet {} goes from {} back to {back}?",
-        before.fleet, before.to
+        before.fleet,
+        before.new_release()
     );
     if !confirm(&question, yes)? {
         return Ok(DECLINED);
@@ -429,30 +433,37 @@ async fn rollback(
         }
         None => fleet.previous_good.clone(),
     };
-    if version == fleet.good && version == fleet.target && fleet.active_rollout.is_empty() {
+    // After a change of only settings, the target of a rollback is the running version.
+    let is_default = version == fleet.previous_good;
+    let is_running = version == fleet.good && version == fleet.target && !is_default;
+    if is_running && fleet.active_rollout.is_empty() {
         note(format!(
             "Fleet {name} runs {version} already. To roll it out again: oast rollout start {name} {version}"
         ));
         return Ok(ProcessExit::Ok);
     }
     let now = if fleet.target.is_empty() {
-        "nothing"
+        "nothing".to_owned()
     } else {
-        fleet.target.as_str()
+        release::name(&fleet.target, fleet.target_revision)
+    };
+    let to = match is_default {
+        true => release::name(&version, fleet.previous_revision),
+        false => version.clone(),
     };
     let instances = match !fleet.active_rollout.is_empty() && version == fleet.good {
         true => "the changed instances".to_owned(),
         false => count(fleet.total as usize, "instance"),
     };
-    let change = match now == version {
-        true => format!("{instances} of fleet {name} back to {version}"),
-        false => format!("{instances} of fleet {name} back from {now} to {version}"),
+    let change = match now == to {
+        true => format!("{instances} of fleet {name} back to {to}"),
+        false => format!("{instances} of fleet {name} back from {now} to {to}"),
     };
     if yes {
         note(format!("Rolling {change}."));
     }
     let question = match fleet.active_rollout.as_str() {
-        active if active.is_empty() || now == version => format!("Roll {change}?"),
+        active if active.is_empty() || now == to => format!("Roll {change}?"),
         active => format!("Stop rollout {active} and roll {change}?"),
     };
     if !confirm(&question, yes)? {
@@ -539,8 +550,9 @@ pub fn detail(rollout: &v1::Rollout) -> String {
         ),
         ("Waits", format_waiting(rollout.waiting.as_ref())),
         ("Reason", rollout.reason.clone()),
-        ("From", rollout.from.clone()),
-        ("To", rollout.to.clone()),
+        ("From", rollout.old_release()),
+        ("To", rollout.new_release()),
+        ("Settings", rollout.settings.join(", ")),
         ("Restarts", rollout.restarts.join(", ")),
         ("Run", rollout.run.clone()),
         ("Asked by", rollout.requested_by.clone()),
@@ -573,7 +585,10 @@ pub fn detail(rollout: &v1::Rollout) -> String {
             "\n{} {} to {}: {}",
             phase(&batch.phase),
             plain(&batch.kind),
-            batch.version,
+            match batch.kind.as_str() {
+                "rollback" => release::name(&batch.version, rollout.from_revision),
+                _ => release::name(&batch.version, rollout.to_revision),
+            },
             plain(&batch.instances.join(", "))
         );
         if !batch.route.is_empty() {

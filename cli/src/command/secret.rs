@@ -1,15 +1,16 @@
-//! `oast secret`: manages write-only secrets for steps.
+//! `oast secret`: manages write-only secrets for steps and for fleets.
 //!
 //! Values come only from standard input, because command lines appear in shell history and process
 //! lists. On a terminal, echo is disabled.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, IsTerminal, Read, Write};
 
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_daemon::secret::Secret;
-use oast_model::names::SecretName;
+use oast_model::names::{FleetName, SecretName};
 use oast_proto::v1;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
@@ -23,11 +24,14 @@ use crate::output::{DECLINED, OutputArgs, ago, confirm, note, plain, table};
 /// Maximum size of a value. The farm enforces its own, lower limit.
 const VALUE_MAX: u64 = 1 << 20;
 
-/// Manage secrets for steps and repositories
+/// Manage secrets for steps, repositories and fleets
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
     command: SecretCommand,
+    /// Use the secrets of this fleet, which only its instances receive [default: the team's]
+    #[arg(long, global = true, value_name = "FLEET")]
+    fleet: Option<FleetName>,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -54,7 +58,7 @@ enum SecretCommand {
         #[arg(long, conflicts_with = "pipelines")]
         any_pipeline: bool,
     },
-    /// Delete a secret that no repository uses
+    /// Delete a secret that no repository or release uses
     Delete {
         /// Secret name
         name: SecretName,
@@ -69,6 +73,7 @@ enum SecretCommand {
 /// Sets, deletes or lists secrets.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
+    let fleet = args.fleet.as_ref();
     match &args.command {
         SecretCommand::Set {
             name,
@@ -83,25 +88,61 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let pipelines = (*any_pipeline || !pipelines.is_empty()).then(|| v1::SecretPipelines {
                 names: pipelines.clone(),
             });
-            block_on(set(connect, output, name, limit, pipelines))
+            if fleet.is_some() && (limit.is_some() || pipelines.is_some()) {
+                let why = "no step receives a fleet's secret, so it has no branches or pipelines";
+                return Err(CliError::usage(why).into());
+            }
+            block_on(set(connect, output, fleet, name, limit, pipelines))
         }
-        SecretCommand::Delete { name, yes } => block_on(delete(connect, name, *yes)),
-        SecretCommand::List => block_on(list(connect, output)),
+        SecretCommand::Delete { name, yes } => block_on(delete(connect, fleet, name, *yes)),
+        SecretCommand::List => block_on(list(connect, output, fleet)),
+    }
+}
+
+/// The team or the fleet that has a secret. The other name is empty.
+#[derive(Clone, Debug, Default)]
+struct SecretOwner {
+    team: String,
+    fleet: String,
+}
+
+impl SecretOwner {
+    async fn find(
+        connect: &ConnectArgs,
+        client: &FarmClient,
+        fleet: Option<&FleetName>,
+    ) -> anyhow::Result<SecretOwner> {
+        let mut owner = SecretOwner::default();
+        match fleet {
+            Some(fleet) => owner.fleet = fleet.to_string(),
+            None => owner.team = team(connect, client).await?,
+        }
+        Ok(owner)
+    }
+}
+
+impl fmt::Display for SecretOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.fleet.as_str() {
+            "" => write!(f, "team {}", self.team),
+            fleet => write!(f, "fleet {fleet}"),
+        }
     }
 }
 
 async fn set(
     connect: &ConnectArgs,
     output: OutputArgs,
+    fleet: Option<&FleetName>,
     name: &SecretName,
     limit: Option<v1::Branches>,
     pipelines: Option<v1::SecretPipelines>,
 ) -> anyhow::Result<ProcessExit> {
     // Check that a farm is configured before prompting for the secret.
     let client = connect.client()?;
-    let team = team(connect, &client).await?;
+    let owner = SecretOwner::find(connect, &client, fleet).await?;
     let value = if io::stdin().is_terminal() {
-        prompt_for_secret(&format!("Value of {name} for team {team} (not shown): "))?
+        prompt_for_secret(&format!("Value of {name} for {owner} (not shown): "))?
     } else {
         read_piped_secret()?
     };
@@ -117,7 +158,8 @@ async fn set(
         .call(|member| {
             let request = v1::SetSecretRequest {
                 request_id: request_id.clone(),
-                team: team.clone(),
+                team: owner.team.clone(),
+                fleet: owner.fleet.clone(),
                 name: name.to_string(),
                 value: value.expose().clone().into(),
                 branches: limit.clone(),
@@ -129,26 +171,41 @@ async fn set(
     let secret = json::Secret::from(secret);
     output.one(&secret.name, &secret, || {
         format!(
-            "secret {} of team {} is at version {}\n",
-            secret.name, secret.team, secret.version
+            "secret {} of {owner} is at version {}\n",
+            secret.name, secret.version
         )
     })?;
+    if let Some(advice) = restart_advice(&secret) {
+        note(advice);
+    }
     Ok(ProcessExit::Ok)
+}
+
+/// Names the fleet that runs an older version of the secret.
+fn restart_advice(secret: &json::Secret) -> Option<String> {
+    let (fleet, name, running) = (&secret.fleet, &secret.name, secret.running_version);
+    (running != 0 && running != secret.version).then(|| {
+        format!(
+            "Fleet {fleet} is outdated: it runs version {running} of {name}. To roll out the new one: oast fleet restart {fleet}"
+        )
+    })
 }
 
 async fn delete(
     connect: &ConnectArgs,
+    fleet: Option<&FleetName>,
     name: &SecretName,
     yes: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let team = team(connect, &client).await?;
-    if !confirm(&format!("Delete secret {name} of team {team}?"), yes)? {
+    let owner = SecretOwner::find(connect, &client, fleet).await?;
+    if !confirm(&format!("Delete secret {name} of {owner}?"), yes)? {
         return Ok(DECLINED);
     }
     let request = v1::DeleteSecretRequest {
         request_id: random::request_id(),
-        team,
+        team: owner.team,
+        fleet: owner.fleet,
         name: name.to_string(),
     };
     client
@@ -262,23 +319,36 @@ impl Drop for EchoGuard {
     }
 }
 
-/// Lists a team's secrets.
-pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+/// Lists the secrets of a fleet, or of a team and all its fleets.
+pub async fn list(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    fleet: Option<&FleetName>,
+) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let team = team(connect, &client).await?;
+    let owner = SecretOwner::find(connect, &client, fleet).await?;
     let found = client
         .call(|member| {
-            let team = team.clone();
+            let SecretOwner { team, fleet } = owner.clone();
             async move {
                 member
                     .resources()
-                    .list_secrets(v1::ListSecretsRequest { team })
+                    .list_secrets(v1::ListSecretsRequest { team, fleet })
                     .await
             }
         })
         .await?;
-    let secrets: Vec<_> = found.secrets.into_iter().map(json::Secret::from).collect();
-    let empty = format!("Team {team} has no secrets: `oast secret set NAME` keeps one.");
+    let secrets = found.secrets.into_iter().chain(found.fleet_secrets);
+    let secrets: Vec<_> = secrets.map(json::Secret::from).collect();
+    let empty = match fleet {
+        Some(fleet) => format!(
+            "Fleet {fleet} has no secrets: `oast secret set NAME --fleet {fleet}` stores one."
+        ),
+        None => format!(
+            "Team {} has no secrets: `oast secret set NAME` keeps one.",
+            owner.team
+        ),
+    };
     output.list(
         &secrets,
         |secret| &secret.name,
@@ -299,6 +369,9 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
     for secret in secrets.iter().filter(|secret| !secret.problem.is_empty()) {
         let (name, why) = (&secret.name, plain(&secret.problem));
         note(format!("warning: secret {name} cannot be used: {why}"));
+    }
+    for advice in secrets.iter().filter_map(restart_advice) {
+        note(advice);
     }
     for line in found.vaults.iter().flat_map(describe_vault) {
         note(plain(&line));
@@ -329,6 +402,9 @@ fn describe_vault(sync: &v1::KeyVaultSync) -> Vec<String> {
 
 /// Describes which runs receive a secret.
 fn describe_scope(secret: &json::Secret) -> String {
+    if !secret.fleet.is_empty() {
+        return format!("fleet {}, no step", secret.fleet);
+    }
     let pipelines = match secret.pipelines.as_slice() {
         [] => String::new(),
         names => format!(" in pipeline {}", names.join(", ")),

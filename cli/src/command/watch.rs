@@ -244,16 +244,32 @@ pub async fn follow_rollout(
     output: OutputArgs,
     timeout: Option<Duration>,
 ) -> anyhow::Result<ProcessExit> {
+    let each = output.format == crate::output::OutputFormat::Jsonl;
+    let (exit, ended) = await_rollout(client, id, each.then_some(output), timeout).await?;
+    if let Some(rollout) = ended.filter(|_| !each) {
+        let text = rollout::detail(&rollout);
+        output.one(id, &json::Rollout::from(rollout), || text)?;
+    }
+    Ok(exit)
+}
+
+/// Waits for a rollout, and returns it unless the wait ended first. Its progress goes to standard
+/// error, or each of its states to `states`.
+pub async fn await_rollout(
+    client: &FarmClient,
+    id: &str,
+    states: Option<OutputArgs>,
+    timeout: Option<Duration>,
+) -> anyhow::Result<(ProcessExit, Option<v1::Rollout>)> {
     let mut follower = StreamFollower::new(client);
     follower.rollout(id);
     let mut story = ProgressPrinter::new();
     let mut last: Option<v1::Rollout> = None;
-    let each = output.format == crate::output::OutputFormat::Jsonl;
     let ended = follower
         .until_end(timeout, |event, follower| {
             match event {
                 FollowEvent::Rollout(rollout) => {
-                    if each {
+                    if let Some(output) = states {
                         output.one(
                             &rollout.id,
                             &json::Rollout::from(rollout.clone()),
@@ -279,17 +295,12 @@ pub async fn follow_rollout(
         })
         .await?;
     if let Some(exit) = report_detached(ended, "rollout", id) {
-        return Ok(exit);
+        return Ok((exit, None));
     }
     let Some(rollout) = last.filter(|rollout| rollout.ended) else {
         bail!("the farm ended the watch of rollout {id} before the rollout ended");
     };
-    let exit = rollout::exit_of(&rollout);
-    if !each {
-        let text = rollout::detail(&rollout);
-        output.one(id, &json::Rollout::from(rollout), || text)?;
-    }
-    Ok(exit)
+    Ok((rollout::exit_of(&rollout), Some(rollout)))
 }
 
 /// If following stopped early, prints how to resume it and returns the exit code.

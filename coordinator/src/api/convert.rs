@@ -287,6 +287,10 @@ pub(super) fn fleet(
 ) -> v1::Fleet {
     let seen = seen.filter(|seen| seen.error.is_none());
     let failed = fleet.last.as_ref();
+    let previous = ledger.rollback_target(fleet);
+    let blocked = fleet.releases.blocked.iter();
+    let unreleased = ledger.unreleased_changes(fleet);
+    let outdated = ledger.outdated_secrets(fleet);
     v1::Fleet {
         name: fleet.spec.name.to_string(),
         team: fleet.spec.team.to_string(),
@@ -301,7 +305,14 @@ pub(super) fn fleet(
         total: fleet.total(),
         target: optional(fleet.target.as_ref().map(|target| &target.version)),
         good: optional(fleet.good.as_ref()),
-        previous_good: optional(ledger.rollback_target(fleet).as_ref()),
+        previous_good: optional(previous.as_ref()),
+        previous_revision: previous.map_or(0, |to| ledger.rollback_revision(fleet, &to).0),
+        target_revision: ledger.target_revision(fleet).0,
+        good_revision: fleet.releases.good.0,
+        blocked_revisions: blocked.map(|blocked| blocked.revision.0).collect(),
+        unreleased_settings: unreleased.iter().map(ToString::to_string).collect(),
+        settings_queued: fleet.releases.pending.is_some(),
+        outdated_secrets: outdated.iter().map(ToString::to_string).collect(),
         deleting: fleet.deleting,
         barred: fleet.barred.iter().map(ToString::to_string).collect(),
         active_rollout: optional(fleet.active.as_ref()),
@@ -347,18 +358,18 @@ fn instances(fleet: &FleetRecord, seen: &ObservedFleet) -> Vec<v1::Instance> {
         ..v1::Instance::default()
     };
     let due = instance_names(&fleet.spec).map(|name| match known.get(&name) {
-        Some(view) => instance(view),
+        Some(view) => instance(fleet, view),
         None => missing(&name),
     });
     let extra = seen
         .instances
         .iter()
         .filter(|view| !wanted.contains(&view.name))
-        .map(instance);
+        .map(|view| instance(fleet, view));
     due.chain(extra).collect()
 }
 
-fn instance(view: &oast_model::fleet::InstanceView) -> v1::Instance {
+fn instance(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView) -> v1::Instance {
     let state = match view.state {
         InstanceState::Creating => "creating",
         InstanceState::Running => "running",
@@ -368,6 +379,7 @@ fn instance(view: &oast_model::fleet::InstanceView) -> v1::Instance {
     v1::Instance {
         name: view.name.to_string(),
         version: optional(view.version.as_ref()),
+        settings_revision: fleet.releases.revision_on(view).unwrap_or_default().0,
         state: state.to_owned(),
         healthy: view.healthy,
         in_rotation: view.in_rotation,
@@ -431,6 +443,9 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
         run: optional(rollout.run.as_ref()),
         from: optional(rollout.from.as_ref()),
         to: rollout.to.to_string(),
+        from_revision: rollout.settings.from.0,
+        to_revision: rollout.settings.to.0,
+        settings: rollout.settings.describe(),
         phase: rollout_phase(phase).to_owned(),
         ended: rollout.ended_at.is_some(),
         reason: rollout.reason.clone().unwrap_or_default(),

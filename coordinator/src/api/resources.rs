@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use oast_daemon::clock::timeout;
 use oast_daemon::secret::Secret;
+use oast_model::feature::Feature;
+use oast_model::ids::RolloutId;
 use oast_model::ledger::{Command, CommandReply, Ledger, RetainedKind, ScopedKind, VaultStatus};
 use oast_model::names::{SecretName, TeamName, scoped};
 use oast_model::pipeline::RolloutGate;
@@ -12,6 +14,7 @@ use oast_model::principal::AccessVerb;
 use oast_model::resource::{self, Resource, ResourceKind, diff, file};
 use oast_model::time::Timestamp;
 use oast_proto::v1;
+use oast_proto::v1::resources_client::ResourcesClient;
 use oast_proto::v1::resources_server::Resources;
 use serde_json::Value;
 use tonic::{Response, Status};
@@ -19,7 +22,7 @@ use tonic_types::FieldViolation;
 
 use super::auth::{ApiCaller, caller};
 use super::runs::{parse, request_id, request_id_reused};
-use super::{ApiService, leftovers, status};
+use super::{ApiService, leftovers, releases, status};
 use crate::git;
 use crate::ledger_client::WriteError;
 use crate::secrets::{SecretStore, SecretUpdate};
@@ -78,16 +81,41 @@ impl Resources for ApiService {
             created: before.is_none(),
             changes,
             notes: notes(&view, &wanted),
+            settings_notes: releases::settings_notes(&view, &wanted, asked.hold),
+            ..v1::ApplyResourceResponse::default()
         };
+        let rolling = releases::fleet_to_roll_out(&view, &wanted, asked.hold);
         if asked.validate_only {
+            if let Some(fleet) = &rolling {
+                // Only the leader knows the instances.
+                if let Some(leader) = self.leader_channel(&caller)? {
+                    let request = self.forwarded_request(asked, &caller)?;
+                    return ResourcesClient::new(leader).apply_resource(request).await;
+                }
+                response.plan = self.plan_settings(&view, &caller, fleet)?;
+            }
             return Ok(Response::new(response));
         }
-        let command = Command::ApplyResource { resource, expected };
+        let is_fleet = kind == ResourceKind::Fleet;
+        let command = match asked.hold && is_fleet && view.has(Feature::Releases) {
+            true => Command::ApplyHeld { resource, expected },
+            false => Command::ApplyResource { resource, expected },
+        };
         let written = self.write(&caller, id, command).await?;
         match written.answer {
             CommandReply::Revision(revision) => response.revision = revision,
             CommandReply::Unchanged => {}
             _ => return Err(request_id_reused()),
+        }
+        if rolling.is_some() {
+            let (view, id) = (self.farm.read().await?, RolloutId(written.seq));
+            let last = view
+                .fleets()
+                .get(name.as_str())
+                .and_then(|fleet| fleet.last);
+            if view.rollouts().contains(&id) || last.is_some_and(|(last, _)| last == id) {
+                response.rollout = id.to_string();
+            }
         }
         Ok(Response::new(response))
     }
@@ -168,6 +196,9 @@ impl Resources for ApiService {
     ) -> Result<Response<v1::Secret>, Status> {
         let caller = caller(&request)?;
         let asked = request.into_inner();
+        if !asked.fleet.is_empty() {
+            return Ok(Response::new(self.set_fleet_secret(&caller, asked).await?));
+        }
         let id = request_id(&asked.request_id)?;
         let (team, name) = authorize_secret(&caller, &asked.team, &asked.name)?;
         if !self.farm.read().await?.teams().contains(&team) {
@@ -201,6 +232,10 @@ impl Resources for ApiService {
     ) -> Result<Response<v1::DeleteSecretResponse>, Status> {
         let caller = caller(&request)?;
         let asked = request.into_inner();
+        if !asked.fleet.is_empty() {
+            self.delete_fleet_secret(&caller, asked).await?;
+            return Ok(Response::new(v1::DeleteSecretResponse {}));
+        }
         let id = request_id(&asked.request_id)?;
         let (team, name) = authorize_secret(&caller, &asked.team, &asked.name)?;
         let command = Command::DeleteSecret {
@@ -217,14 +252,26 @@ impl Resources for ApiService {
         request: tonic::Request<v1::ListSecretsRequest>,
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
         let caller = caller(&request)?;
-        let team: TeamName = parse("team", &request.get_ref().team)?;
+        let asked = request.into_inner();
+        if !asked.fleet.is_empty() {
+            return Ok(Response::new(
+                self.list_fleet_secrets(&caller, &asked).await?,
+            ));
+        }
+        let team: TeamName = parse("team", &asked.team)?;
         caller.may(AccessVerb::View, Some(&team))?;
         let view = self.read_ledger(&caller).await?;
         let names = view.secrets().keys().filter(|(of, _)| *of == team);
         let secrets = names.filter_map(|(team, name)| secret(&self.secrets, &view, team, name));
         let vaults = view.vaults().iter().filter(|((of, _), _)| *of == team);
         let vaults = vaults.map(|((_, vault), status)| vault_sync(vault, status));
+        let fleets = view
+            .fleets()
+            .iter()
+            .filter(|(_, fleet)| fleet.spec.team == team);
+        let of_fleets = fleets.flat_map(|(_, fleet)| self.secrets_of(&view, fleet));
         Ok(Response::new(v1::ListSecretsResponse {
+            fleet_secrets: of_fleets.collect(),
             secrets: secrets.collect(),
             vaults: vaults.collect(),
         }))
@@ -608,5 +655,6 @@ fn secret(
             .repository_with(team, name)
             .map(|repository| repository.name.to_string())
             .unwrap_or_default(),
+        ..v1::Secret::default()
     })
 }

@@ -5,7 +5,7 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::ledger::{
     BatchKind, ByHand, Command, CommandRejection, FleetRecord, Ledger, OperatorStamp, PlanId,
-    PolicyVerdict, RolloutControl, RolloutPhase,
+    PolicyVerdict, RolloutControl, RolloutPhase, RolloutSettings,
 };
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
 use super::runs::{parse, reason, request_id};
-use super::{ApiService, images, status};
+use super::{ApiService, images, releases, status};
 use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RolloutSummary};
 
 /// Maximum number of a fleet's rolled-back rollouts to search.
@@ -129,7 +129,12 @@ impl ApiService {
         })?;
         let now = self.farm.clock().wall();
         let (by, is_rollback) = (&caller.principal.name, asked.version.is_empty());
-        let mut request = view.user_request(fleet, version.clone(), by, is_rollback, false);
+        let rotation = view.rotation_request(fleet, by).filter(|_| asked.rotation);
+        let mut request = match rotation {
+            Some(rotation) => rotation,
+            None if asked.rotation => fleet.manual_request(version.clone(), by),
+            None => view.user_request(fleet, version.clone(), by, is_rollback, asked.again),
+        };
         if asked.override_policy {
             caller.may(AccessVerb::Override, team)?;
             request.overridden = Some(OperatorStamp {
@@ -139,8 +144,10 @@ impl ApiService {
             });
         }
         let preview = fleet.previewing(&request);
-        let chosen = view.choose_settings(fleet, &request);
-        let settings = chosen.map(|chosen| chosen.summary).unwrap_or_default();
+        let (settings, unfit) = match view.choose_settings(fleet, &request) {
+            Ok(chosen) => (chosen.summary, None),
+            Err(problem) => (RolloutSettings::keeping(fleet), Some(problem.to_string())),
+        };
         let back = fleet.is_way_back(&version, &settings, now);
         let plan = forecast(&preview, &seen, &settings.to.of(&version), back).map_err(|why| {
             let message = format!("this rollout could not come to its end: {why}");
@@ -165,7 +172,9 @@ impl ApiService {
             false => None,
         };
         let problem = Some(match view.policy_verdict(fleet, &request, now) {
-            PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before),
+            PolicyVerdict::Admit => {
+                unfit.unwrap_or_else(|| start_blocker(&view, fleet, &version, before, asked.again))
+            }
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
                 None => wait.objection.to_string(),
@@ -180,7 +189,8 @@ impl ApiService {
         warnings.extend(early_deletions(&fleet.spec, &plan, &seen));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
-        Ok(plan_to_proto(plan, id, problem, warnings, routes))
+        let plan = plan_to_proto(plan, id, problem, warnings, routes);
+        Ok(releases::with_settings(plan, &settings))
     }
 
     /// The newest rollout of this version to the fleet that was rolled back.
@@ -220,6 +230,7 @@ fn start_blocker(
     fleet: &FleetRecord,
     version: &VersionRef,
     before: Option<RolloutId>,
+    again: bool,
 ) -> String {
     let owner = view.versions().get(version).map(|version| &version.team);
     if owner.is_some_and(|owner| *owner != fleet.spec.team) {
@@ -228,7 +239,7 @@ fn start_blocker(
     if let Some(unready) = view.rollout_blocker(fleet, version) {
         return unready;
     }
-    if fleet.barred.contains(version) {
+    if fleet.barred.contains(version) && !again {
         let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
         return format!("{version} was rolled back here: `oast rollout retry {by}` tries it again");
     }
@@ -239,7 +250,7 @@ fn start_blocker(
     frozen.map_or_else(String::new, |frozen| format!("frozen {frozen}"))
 }
 
-fn plan_to_proto(
+pub(super) fn plan_to_proto(
     plan: RolloutPlan,
     id: Option<PlanId>,
     problem: String,

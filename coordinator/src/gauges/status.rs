@@ -64,6 +64,8 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
         Metric::RolloutStatus,
         Metric::FleetServing,
         Metric::FleetDesired,
+        Metric::FleetSettingsRevision,
+        Metric::FleetOutdatedSecrets,
     ];
     let gauges = gauges.map(|metric| ObjectGauges::new(metrics, metric));
     metrics.on_scrape(move || {
@@ -81,8 +83,15 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
 }
 
 /// The series of the gauges in [`publish`], in their order.
-fn fleet_series(reader: StatusReader<'_>) -> [LabelledValues; 4] {
-    let [mut fleets, mut rollouts, mut serving, mut desired] = <[LabelledValues; 4]>::default();
+fn fleet_series(reader: StatusReader<'_>) -> [LabelledValues; 6] {
+    let [
+        mut fleets,
+        mut rollouts,
+        mut serving,
+        mut desired,
+        mut revisions,
+        mut outdated,
+    ] = <[LabelledValues; 6]>::default();
     for (name, fleet) in reader.ledger.fleets().iter() {
         let status = reader.fleet(fleet, reader.live_state.observation(name).as_ref());
         let (team, name) = (fleet.spec.team.as_str(), name.as_str());
@@ -93,9 +102,14 @@ fn fleet_series(reader: StatusReader<'_>) -> [LabelledValues; 4] {
         if status.instances.is_some() {
             serving.insert(labels.clone(), u64::from(status.serving()));
         }
+        revisions.insert(labels.clone(), fleet.releases.good.0);
+        outdated.insert(
+            labels.clone(),
+            reader.ledger.outdated_secrets(fleet).len() as u64,
+        );
         desired.insert(labels, u64::from(fleet.total()));
     }
-    [fleets, rollouts, serving, desired]
+    [fleets, rollouts, serving, desired, revisions, outdated]
 }
 
 /// Exports the status of each pipeline's default branch while this member leads, until shutdown.

@@ -8,6 +8,7 @@
 //!
 //! Each secret is handled on its own: one that fails is reported and stops no other.
 
+mod fleets;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +26,7 @@ use oast_model::ledger::{
     AuditRecord, Command, CommandReply, CommandRequest, Ledger, SecretRecord, SecretUpkeep,
     VaultOrigin, VaultStatus,
 };
-use oast_model::names::{SecretName, TeamName};
+use oast_model::names::{FleetName, SecretName, TeamName};
 use oast_model::principal::Principal;
 use oast_model::time::Timestamp;
 use tokio_util::sync::CancellationToken;
@@ -50,8 +51,8 @@ const CAUSE_MAX: usize = 500;
 pub trait SecretSource: Debug + Send + Sync {
     /// The enabled secrets.
     async fn list(&self) -> Result<Vec<VaultEntry>, String>;
-    /// Reads a secret's value.
-    async fn value(&self, name: &str) -> Result<Secret<String>, String>;
+    /// Reads a secret's value, and the URL of that version.
+    async fn value(&self, name: &str) -> Result<(Secret<String>, String), String>;
 }
 
 /// A secret as its vault lists it.
@@ -65,6 +66,8 @@ pub struct VaultEntry {
     pub not_before: Option<Timestamp>,
     /// The end of its validity.
     pub expires_at: Option<Timestamp>,
+    /// Its tags, which can assign it to a fleet.
+    pub tags: BTreeMap<String, String>,
 }
 
 impl VaultEntry {
@@ -76,7 +79,7 @@ impl VaultEntry {
         if let Some(start) = self.not_before.filter(|start| *start > now) {
             return Err(format!("it is not valid before {start}"));
         }
-        let name = SecretName::new(self.name.to_lowercase());
+        let name = SecretName::new(self.name_in_farm().to_lowercase());
         name.map_err(|why| format!("its name cannot be used ({why}): store it under another"))
     }
 }
@@ -173,6 +176,8 @@ struct VaultSync {
     vault: TeamVault,
     /// The entries whose values this leader has copied.
     copied: BTreeMap<SecretName, VaultEntry>,
+    /// The same for the secrets of fleets.
+    copied_to_fleets: BTreeMap<(FleetName, SecretName), VaultEntry>,
     /// The skipped secrets of the last sync, which are not logged again.
     skipped: BTreeMap<String, String>,
     /// The last time that this leader listed the vault.
@@ -185,6 +190,7 @@ impl VaultSync {
             secrets,
             vault,
             copied: BTreeMap::new(),
+            copied_to_fleets: BTreeMap::new(),
             skipped: BTreeMap::new(),
             synced_at: None,
         }
@@ -202,6 +208,7 @@ impl VaultSync {
             if farm.leading().is_none() || !farm.view().has(Feature::KeyVaultSecrets) {
                 // Another member may change the secrets in the meantime.
                 self.copied.clear();
+                self.copied_to_fleets.clear();
                 pause = FIRST;
                 continue;
             }
@@ -223,7 +230,9 @@ impl VaultSync {
         let vault = self.vault.host.clone();
         let error = match listed {
             Ok(entries) => {
-                let skipped = self.mirror(entries, now).await;
+                let (of_fleets, of_team) = entries.into_iter().partition(VaultEntry::is_for_fleet);
+                let mut skipped = self.mirror(of_team, now).await;
+                skipped.extend(self.mirror_fleets(of_fleets, now).await);
                 for (secret, why) in &skipped {
                     if self.skipped.get(secret) != Some(why) {
                         warn!(%vault, %secret, %why, "A secret of a key vault is not mirrored.");
@@ -316,7 +325,7 @@ impl VaultSync {
             let written = self.secrets.maintain(follow()).await;
             written.map_err(|err| err.to_string())?;
         }
-        let value = self.vault.source.value(&entry.name).await?;
+        let (value, _) = self.vault.source.value(&entry.name).await?;
         // The team may have been replaced while the vault answered.
         self.vault.check_team(&self.secrets.farm.view())?;
         let value = Secret::new(value.expose().as_bytes().to_vec());
@@ -372,7 +381,7 @@ impl VaultSync {
     async fn change(
         &self,
         what: &str,
-        name: &SecretName,
+        name: impl std::fmt::Display,
         command: Command,
     ) -> Result<CommandReply, SecretError> {
         let (by, team) = (self.vault.author(), &self.vault.team);

@@ -134,7 +134,7 @@ pub(super) fn roll_back(visitor: &PageVisitor, fleet: &v1::Fleet, to: &str) -> M
     };
     let question = html! {
         p { "Rolls " (instances) " back"
-            @if !from.is_empty() { " from " (words::version(from)) } " to " (words::version(to)) "." }
+            @if !from.is_empty() { " from " (words::release(from, fleet.target_revision)) } " to " (words::release(to, fleet.previous_revision)) "." }
         @if !fleet.active_rollout.is_empty() { p { "This stops rollout " (fleet.active_rollout) "." } }
         input type="hidden" name="version" value=(to);
     };

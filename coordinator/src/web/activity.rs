@@ -106,7 +106,7 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
     }
     for rollout in rollouts {
         let (page, id) = (format!("/rollouts/{}", rollout.id), &rollout.id);
-        let to = format!("{} to {}", rollout.fleet, rollout.to);
+        let to = format!("{} to {}", rollout.fleet, rollout.new_release());
         events.push(ActivityEvent {
             at: rollout.began_at_ms,
             who: rollout.requested_by.clone(),
@@ -129,7 +129,12 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
         if rollout.ended {
             let to = match rollout.phase.as_str() {
                 "rolled_back" => {
-                    format!("{} from {} to {}", rollout.fleet, rollout.to, rollout.from)
+                    format!(
+                        "{} from {} to {}",
+                        rollout.fleet,
+                        rollout.new_release(),
+                        rollout.old_release()
+                    )
                 }
                 _ => to,
             };

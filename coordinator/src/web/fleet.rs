@@ -123,12 +123,23 @@ fn facts(fleet: &v1::Fleet) -> Markup {
             @if let Some(status) = &fleet.status {
                 dt { "Status" } dd { (words::status(status)) " " span.quiet { (words::message(&status.reason)) } }
             }
-            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::version(&fleet.target)) } }
-            @if !fleet.good.is_empty() && fleet.good != fleet.target {
-                dt { "Stable version" } dd { (words::version(&fleet.good)) }
+            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release(&fleet.target, fleet.target_revision)) } }
+            @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
+                dt { "Stable version" } dd { (words::release(&fleet.good, fleet.good_revision)) }
             }
             @if !fleet.barred.is_empty() {
                 dt { "Blocked versions" } dd { @for barred in &fleet.barred { (words::version(barred)) " " } }
+            }
+            @if !fleet.blocked_revisions.is_empty() {
+                dt { "Blocked settings" } dd { @for revision in &fleet.blocked_revisions { "+" (revision) " " } }
+            }
+            @if !fleet.unreleased_settings.is_empty() {
+                dt { @if fleet.settings_queued { "Next settings" } @else { "Not rolled out" } }
+                dd { (fleet.unreleased_settings.join(", ")) }
+            }
+            @if !fleet.outdated_secrets.is_empty() {
+                dt { "Outdated secrets" }
+                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "A restart rolls their new versions out." } }
             }
             @if !fleet.active_rollout.is_empty() {
                 dt { "Rollout" }
@@ -200,7 +211,7 @@ pub(super) fn instances(fleet: &v1::Fleet) -> Markup {
         @if !troubled.is_empty() {
             ul.troubled { @for instance in troubled { li {
                 b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } { (instance.name) } } " " (state(instance).1) " "
-                (words::version(&instance.version)) " " span.quiet { (instance.note) }
+                (words::release(&instance.version, instance.settings_revision)) " " span.quiet { (instance.note) }
             } } }
         }
     }
@@ -223,13 +234,14 @@ fn grid(fleet: &v1::Fleet) -> Markup {
 
 fn square(instance: &v1::Instance, large: bool) -> Markup {
     let (mark, word) = state(instance);
-    let version = match instance.version.as_str() {
+    let release = instance.release_name();
+    let version = match release.as_str() {
         "" => "no version",
         version => version,
     };
     let number = instance.version.rsplit(':').next().unwrap_or_default();
     html! {
-        span.(word).(words::colour(&instance.version)) title={ (instance.name) ": " (version) ", " (word) } {
+        span.(word).(words::colour(&release)) title={ (instance.name) ": " (version) ", " (word) } {
             @if large { b { (number) } }
             (mark)
         }
@@ -238,11 +250,11 @@ fn square(instance: &v1::Instance, large: bool) -> Markup {
 
 /// `4 on web:3, 2 on web:2; 1 drained`.
 fn summary(instances: &[v1::Instance]) -> String {
-    let mut versions: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut versions: BTreeMap<String, usize> = BTreeMap::new();
     let mut states: BTreeMap<&str, usize> = BTreeMap::new();
     for instance in instances {
         if !instance.version.is_empty() {
-            *versions.entry(&instance.version).or_default() += 1;
+            *versions.entry(instance.release_name()).or_default() += 1;
         }
         let word = state(instance).1;
         if word != "serving" {

@@ -152,7 +152,7 @@ fn available_actions(rollout: &v1::Rollout) -> Vec<PageAction> {
 
 fn page(rollout: &v1::Rollout, fleet: Option<v1::Fleet>, acts: &Markup) -> PageContent {
     let (mark, _) = words::progress_mark(rollout.status.as_ref(), &rollout.phase);
-    let title = format!("{mark} {} to {}", rollout.fleet, rollout.to);
+    let title = format!("{mark} {} to {}", rollout.fleet, rollout.new_release());
     let page = PageContent::new(title, "/rollouts")
         .with("about", about(rollout, acts))
         .with("batches", batches(rollout));
@@ -171,13 +171,13 @@ fn about(rollout: &v1::Rollout, acts: &Markup) -> Markup {
     html! {
         p.crumb { a href="/rollouts" { "Rollouts" } " / " (rollout.id) }
         div.title {
-            h1 { a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } " to " (words::version(&rollout.to)) }
+            h1 { a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } " to " (words::release(&rollout.to, rollout.to_revision)) }
             div.acts { (acts) }
         }
         p.facts {
             (words::rollout(rollout))
             @if !rollout.restarts.is_empty() { span { "restart of " (words::count(rollout.restarts.len(), "instance")) } }
-            @else if !rollout.from.is_empty() { span { "from " (words::version(&rollout.from)) } }
+            @else if !rollout.from.is_empty() { span { "from " (words::release(&rollout.from, rollout.from_revision)) } }
             span.quiet { "started by " (rollout.requested_by) }
             @if !rollout.run.is_empty() { span { "for " a href={ "/runs/" (rollout.run) } { (rollout.run) } } }
             (words::moment(rollout.began_at_ms))
@@ -186,6 +186,7 @@ fn about(rollout: &v1::Rollout, acts: &Markup) -> Markup {
         @if !rollout.reason.is_empty() {
             p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::message(&rollout.reason)) }
         }
+        @if !rollout.settings.is_empty() { p.quiet { "Settings: " (rollout.settings.join(", ")) } }
         @if let Some(stamp) = &rollout.overridden {
             p.note { "The fleet's policy was overridden by " (stamp.by) ": " (stamp.reason) }
         }
@@ -276,8 +277,8 @@ pub(super) fn summary(rollout: &v1::Rollout) -> Markup {
     html! {
         (words::rollout(rollout))
         div.what {
-            a.row href={ "/rollouts/" (rollout.id) } { (rollout.fleet) " to " (rollout.to) }
-            p.quiet { "rollout " (rollout.id) @if !rollout.from.is_empty() { " from " (rollout.from) } }
+            a.row href={ "/rollouts/" (rollout.id) } { (rollout.fleet) " to " (rollout.new_release()) }
+            p.quiet { "rollout " (rollout.id) @if !rollout.from.is_empty() { " from " (rollout.old_release()) } }
         }
         p.doing { @match (waits, last) {
             (Some(waits), _) if waits.kind != "soak" => { span.note { (words::message(&waits.text)) } }
@@ -307,8 +308,8 @@ pub(super) fn table(rollouts: &[v1::Rollout]) -> Markup {
                         p.reason { (words::message(&rollout.reason)) }
                     }
                 }
-                td { (words::version(&rollout.from)) }
-                td { (words::version(&rollout.to)) }
+                td { (words::release(&rollout.from, rollout.from_revision)) }
+                td { (words::release(&rollout.to, rollout.to_revision)) }
                 td { (rollout.requested_by) }
                 td { (words::moment(rollout.began_at_ms)) }
                 td.number { (words::lasted(rollout.began_at_ms, rollout.ended_at_ms)) }

@@ -195,6 +195,14 @@ pub(super) fn version(version: &str) -> Markup {
     }
 }
 
+/// A version as a link, followed by its settings revision if it has one.
+pub(super) fn release(name: &str, revision: u64) -> Markup {
+    html! {
+        (version(name))
+        @if revision > 0 && !name.is_empty() { span title="settings revision" { "+" (revision) } }
+    }
+}
+
 /// Renders a commit, its branch, and whether there were uncommitted changes.
 pub(super) fn source(commit: &str, branch: &str, dirty: bool) -> Markup {
     html! {

@@ -1,5 +1,6 @@
 //! Read-only access to Key Vault secrets.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use http::Method;
@@ -41,6 +42,8 @@ pub struct ListedSecret {
     pub not_before: Option<u64>,
     /// The end of its validity (`exp`), in Unix seconds.
     pub expires: Option<u64>,
+    /// The tags of its newest version.
+    pub tags: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -56,6 +59,7 @@ struct SecretItem {
     id: String,
     #[serde(default)]
     attributes: SecretAttributes,
+    tags: Option<BTreeMap<String, Option<String>>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -70,6 +74,8 @@ struct SecretAttributes {
 
 #[derive(Deserialize)]
 struct SecretBundle {
+    #[serde(default)]
+    id: String,
     value: String,
 }
 
@@ -102,7 +108,11 @@ impl VaultClient {
             let enabled = page.value.into_iter();
             let enabled = enabled.filter(|item| item.attributes.enabled != Some(false));
             listed.extend(enabled.filter_map(|item| {
+                let tags = item.tags.into_iter().flatten();
                 Some(ListedSecret {
+                    tags: tags
+                        .filter_map(|(key, value)| Some((key, value?)))
+                        .collect(),
                     name: item.id.rsplit('/').next()?.to_owned(),
                     updated: item.attributes.updated,
                     not_before: item.attributes.nbf.map(seconds),
@@ -121,15 +131,15 @@ impl VaultClient {
         Err(unreadable("the list does not end"))
     }
 
-    /// The newest value of a secret.
+    /// The newest value of a secret, and the URL of that version.
     ///
     /// # Errors
     /// The secret does not exist, or the request was rejected or timed out.
-    pub async fn value(&self, name: &str) -> Result<Secret<String>, AzureError> {
+    pub async fn value(&self, name: &str) -> Result<(Secret<String>, String), AzureError> {
         let name = ArmName::new(name)?;
         let url = self.url_for(&format!("secrets/{name}?{VERSION}"))?;
         let bundle: SecretBundle = self.get_json(url).await?;
-        Ok(Secret::new(bundle.value))
+        Ok((Secret::new(bundle.value), bundle.id))
     }
 
     fn url_for(&self, path: &str) -> Result<Url, AzureError> {

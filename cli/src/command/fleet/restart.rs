@@ -1,13 +1,15 @@
-//! `oast fleet restart`: replaces instances with new ones of the same version.
+//! `oast fleet restart`: replaces instances with new ones of the same version, and rolls out
+//! new versions of the fleet's secrets.
 
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_proto::v1;
 
+use crate::command::rollout::control::request_plan;
 use crate::command::watch::follow_rollout;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm};
+use crate::output::{DECLINED, OutputArgs, confirm, note};
 
 /// Arguments of `oast fleet restart`.
 #[derive(Debug, clap::Args)]
@@ -36,6 +38,22 @@ pub async fn restart(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let fleet = super::get(&client, &args.fleet).await?;
+    if args.instances.is_empty() && !fleet.outdated_secrets.is_empty() && fleet.observed {
+        let request = v1::PlanRolloutRequest {
+            fleet: args.fleet.clone(),
+            version: fleet.good.clone(),
+            rotation: true,
+            ..v1::PlanRolloutRequest::default()
+        };
+        // The restart itself reports why it cannot start.
+        let plan = request_plan(&client, request).await.unwrap_or_default();
+        match plan.to_revision == fleet.good_revision {
+            true => {
+                note("The newest secret versions were rolled back, so the instances keep theirs.")
+            }
+            false => note(plan.text.trim_end()),
+        }
+    }
     let which = match args.instances.as_slice() {
         [] => format!("every instance ({})", fleet.total),
         names => names.join(", "),

@@ -55,6 +55,9 @@ pub struct StartArgs {
     /// Start only if this plan from `oast rollout plan` is still current
     #[arg(long, value_name = "ID", default_value = "")]
     plan: String,
+    /// Start even if the version or the fleet's settings were rolled back
+    #[arg(long)]
+    again: bool,
     #[command(flatten)]
     policy: OverrideArgs,
     /// Skip the confirmation
@@ -117,6 +120,7 @@ fn plan_request(fleet: &str, version: &str, policy: &OverrideArgs) -> v1::PlanRo
         version: version.to_owned(),
         override_policy: policy.override_policy.is_some(),
         intends_start: false,
+        ..v1::PlanRolloutRequest::default()
     }
 }
 
@@ -127,10 +131,14 @@ pub async fn show_plan_to_start(
     version: &str,
     policy: &OverrideArgs,
 ) -> anyhow::Result<v1::RolloutPlan> {
-    let request = v1::PlanRolloutRequest {
-        intends_start: true,
-        ..plan_request(fleet, version, policy)
-    };
+    show_plan(client, plan_request(fleet, version, policy)).await
+}
+
+async fn show_plan(
+    client: &FarmClient,
+    mut request: v1::PlanRolloutRequest,
+) -> anyhow::Result<v1::RolloutPlan> {
+    request.intends_start = true;
     let plan = request_plan(client, request).await?;
     if !plan.problem.is_empty() {
         return Err(CliError::failed(plan.problem).into());
@@ -140,7 +148,7 @@ pub async fn show_plan_to_start(
 }
 
 /// Asks the leader what a rollout would do.
-async fn request_plan(
+pub async fn request_plan(
     client: &FarmClient,
     request: v1::PlanRolloutRequest,
 ) -> anyhow::Result<v1::RolloutPlan> {
@@ -165,9 +173,14 @@ pub async fn plan(
     let (id, to, problem) = (plan.id.clone(), plan.to.clone(), plan.problem.clone());
     let exit = exit_of_plan(args.detailed_exitcode, &plan);
     let text = plan.text.clone();
+    let is_settings_only = plan.from == plan.to && plan.from_revision != plan.to_revision;
     output.one(&id, &json::RolloutPlan::from(plan), || text)?;
     if output.is_text() {
         match problem.as_str() {
+            // `oast rollout start` would bring the declared settings instead.
+            "" if args.version.is_empty() && is_settings_only => {
+                note(format!("\nStart it: oast rollout rollback {}", args.fleet));
+            }
             "" => note(format!(
                 "\nStart exactly this: oast rollout start {} {to} --plan {id}{}",
                 args.fleet,
@@ -199,7 +212,11 @@ pub async fn start(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     if args.plan.is_empty() && !args.yes {
-        show_plan_to_start(&client, &args.fleet, &args.version, &args.policy).await?;
+        let request = v1::PlanRolloutRequest {
+            again: args.again,
+            ..plan_request(&args.fleet, &args.version, &args.policy)
+        };
+        show_plan(&client, request).await?;
     } else if args.plan.is_empty() {
         warn_of_rejections(&client, args).await;
     }
@@ -212,7 +229,7 @@ pub async fn start(
         fleet: args.fleet.clone(),
         version: args.version.clone(),
         plan: args.plan.clone(),
-        again: false,
+        again: args.again,
         rollback: false,
         override_reason: args.policy.reason(),
         reason: String::new(),

@@ -76,15 +76,15 @@ pub fn exit(rollout: Option<&v1::Rollout>) -> ProcessExit {
 }
 
 fn draw(rollout: &v1::Rollout, fleet: Option<&v1::Fleet>) -> String {
-    let from = match rollout.from.as_str() {
+    let (from, to) = (rollout.old_release(), rollout.new_release());
+    let from = match from.as_str() {
         "" => "nothing",
         from => from,
     };
     let mut text = format!(
-        "{} {}: {from} -> {}  {}  {}\n",
+        "{} {}: {from} -> {to}  {}  {}\n",
         plain(&rollout.fleet),
         rollout.id,
-        rollout.to,
         phase(state(rollout.status.as_ref(), &rollout.phase)),
         took(rollout.began_at_ms, rollout.ended_at_ms),
     );
@@ -92,13 +92,9 @@ fn draw(rollout: &v1::Rollout, fleet: Option<&v1::Fleet>) -> String {
         text.push_str(&format_waiting(rollout.waiting.as_ref()));
         return text;
     };
-    let runs = |instance: &&v1::Instance| instance.version == rollout.to && instance.healthy;
+    let runs = |instance: &&v1::Instance| instance.release_name() == to && instance.healthy;
     let done = fleet.instances.iter().filter(runs).count();
-    let _ = writeln!(
-        text,
-        "{done} of {} instances run {}\n",
-        fleet.total, rollout.to
-    );
+    let _ = writeln!(text, "{done} of {} instances run {to}\n", fleet.total);
     let touched: Vec<&str> = rollout
         .batches
         .last()
@@ -113,10 +109,7 @@ fn draw(rollout: &v1::Rollout, fleet: Option<&v1::Fleet>) -> String {
         .take(CELLS_MAX)
         .collect();
     for row in shown.chunks(ROW) {
-        let cells: Vec<String> = row
-            .iter()
-            .map(|instance| cell(instance, &rollout.to))
-            .collect();
+        let cells: Vec<String> = row.iter().map(|instance| cell(instance, &to)).collect();
         let _ = writeln!(text, "  {}", cells.join("  ").trim_end());
     }
     if let Some(batch) = rollout.batches.last() {
@@ -158,7 +151,7 @@ fn cell(instance: &v1::Instance, to: &str) -> String {
     let (mark, colour) = match (instance.state.as_str(), instance.healthy) {
         ("creating" | "missing", _) => ('~', 33),
         ("running", true) if !instance.in_rotation => ('~', 33),
-        ("running", true) if instance.version == to => ('+', 32),
+        ("running", true) if instance.release_name() == to => ('+', 32),
         ("running", true) => ('-', 37),
         _ => ('!', 31),
     };

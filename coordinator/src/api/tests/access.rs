@@ -571,6 +571,7 @@ async fn resources(table: &mut Table) {
     );
     let list = || v1::ListSecretsRequest {
         team: "payments".into(),
+        ..v1::ListSecretsRequest::default()
     };
     row!(
         table,

@@ -35,6 +35,7 @@ async fn an_excluded_version_is_explained_everywhere_and_needs_an_override() {
             version: "web:1".into(),
             override_policy,
             intends_start: false,
+            ..v1::PlanRolloutRequest::default()
         };
         let plan = member.fleets(ADMIN).plan_rollout(asked).await;
         plan.unwrap().into_inner()
@@ -61,6 +62,7 @@ async fn an_excluded_version_is_explained_everywhere_and_needs_an_override() {
         version: "web:1".into(),
         override_policy: false,
         intends_start: true,
+        ..v1::PlanRolloutRequest::default()
     };
     let planned = member.fleets(&operator).plan_rollout(asked).await;
     assert_eq!(refusal(planned), excluded);

@@ -17,10 +17,15 @@ impl SecretSource for FakeVault {
         Ok(all.iter().map(|(entry, _)| entry.clone()).collect())
     }
 
-    async fn value(&self, name: &str) -> Result<Secret<String>, String> {
+    async fn value(&self, name: &str) -> Result<(Secret<String>, String), String> {
         let all = self.0.lock().unwrap();
         let found = all.iter().flatten().find(|(entry, _)| entry.name == name);
-        Ok(Secret::new(found.ok_or("there is none")?.1.clone()))
+        let (entry, value) = found.ok_or("there is none")?;
+        let url = format!(
+            "https://shop.vault.example/secrets/{name}/{}",
+            entry.updated
+        );
+        Ok((Secret::new(value.clone()), url))
     }
 }
 
@@ -30,6 +35,7 @@ fn entry(name: &str, updated: u64, value: &str) -> (VaultEntry, String) {
         updated,
         not_before: None,
         expires_at: None,
+        tags: BTreeMap::new(),
     };
     (entry, value.to_owned())
 }

@@ -275,6 +275,10 @@ catalogue! {
         "Requests that a release counted at its fleet's `metrics` endpoint.";
     ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
         "Failed requests that a release counted at its fleet's `metrics` endpoint.";
+    FleetSettingsRevision = Gauge, "oast_fleet_settings_revision", ["team", "fleet"],
+        "The settings revision of the fleet's good release; 0 without settings.";
+    FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],
+        "Secrets of the fleet that have a newer version than its good release.";
     RolloutSeconds = Histogram(LONG), "oast_rollout_duration_seconds", ["outcome"],
         "Duration of a rollout from start to end.";
     PolicyOverrides = Counter, "oast_rollout_policy_overrides_total", ["team"],

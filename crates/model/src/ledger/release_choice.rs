@@ -17,14 +17,17 @@ use serde::{Deserialize, Serialize};
 use super::revisions::{BlockedRevision, PinnedSecret, RevisionRecord, RolloutSettings};
 use super::rollout_control::revoked;
 use super::rollout_start::begin;
-use super::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, RolloutRequest};
+use super::{
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Rollout, RolloutRequest,
+};
 use crate::azure::user_data::{USER_DATA_MAX, user_data_size};
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::names::{FleetName, SecretName};
 use crate::release::{
-    RELEASE_SECRETS_MAX, ReleaseRef, SettingsMismatch, SettingsProblem, SettingsRevision,
+    RELEASE_SECRETS_MAX, ReleaseRef, SettingChange, SettingsMismatch, SettingsProblem,
+    SettingsRevision,
 };
 use crate::resource::{FleetSpec, ProviderKind, SettingValue};
 
@@ -152,14 +155,7 @@ impl<'a> Chooser<'a> {
 
     /// The plain settings with which the version last ran, and the running secret versions.
     fn restored(&self) -> RevisionRecord {
-        let earlier = match self.fleet.good.as_ref() == Some(self.version) {
-            true => self.fleet.earlier_settings(),
-            false => {
-                let mut earlier = self.fleet.releases.earlier.iter();
-                earlier.find(|release| release.version == *self.version)
-            }
-        };
-        let plain = match earlier {
+        let plain = match self.fleet.earlier_release(self.version) {
             Some(earlier) => self
                 .ledger
                 .revision(&self.fleet.spec.name, earlier.revision),
@@ -300,6 +296,15 @@ impl FleetRecord {
         previous.filter(|previous| self.good.as_ref() == Some(&previous.version))
     }
 
+    /// The earlier release that a rollback to this version restores.
+    fn earlier_release(&self, version: &VersionRef) -> Option<&ReleaseRef> {
+        let mut earlier = self.releases.earlier.iter();
+        match self.good.as_ref() == Some(version) {
+            true => self.earlier_settings(),
+            false => earlier.find(|release| release.version == *version),
+        }
+    }
+
     /// A request for other settings on this version, with the terms of the fleet's last pipeline.
     pub fn settings_request(
         &self,
@@ -337,6 +342,29 @@ impl Ledger {
     pub fn has_unreleased_settings(&self, fleet: &FleetRecord) -> bool {
         let good = self.revision(&fleet.spec.name, fleet.releases.good);
         good.settings != fleet.spec.settings || good.services != fleet.spec.services
+    }
+
+    /// The settings revision of a fleet's target.
+    pub fn target_revision(&self, fleet: &FleetRecord) -> SettingsRevision {
+        let active = fleet.active.and_then(|id| self.rollouts.get(&id));
+        let wanted = active.and_then(Rollout::wanted_release);
+        wanted.map_or(fleet.releases.good, |wanted| wanted.revision)
+    }
+
+    /// The revision whose plain settings a rollback to this version restores.
+    pub fn rollback_revision(&self, fleet: &FleetRecord, version: &VersionRef) -> SettingsRevision {
+        let returns_to_good = fleet.active.is_some() && fleet.good.as_ref() == Some(version);
+        let earlier = fleet.earlier_release(version).filter(|_| !returns_to_good);
+        earlier.map_or(fleet.releases.good, |earlier| earlier.revision)
+    }
+
+    /// How the declared settings differ from those of the fleet's target.
+    pub fn unreleased_changes(&self, fleet: &FleetRecord) -> Vec<SettingChange> {
+        let target = self.revision(&fleet.spec.name, self.target_revision(fleet));
+        match fleet.target {
+            Some(_) => target.changes_to(&declared(&fleet.spec)),
+            None => Vec::new(),
+        }
     }
 
     /// The request of a user who starts a rollout of this version, or rolls back to it. For the good
@@ -430,14 +458,9 @@ pub(super) fn record_choice(
     request: &RolloutRequest,
 ) -> RolloutSettings {
     let fleet = ledger.fleets.get(name).expect("the caller found the fleet");
-    let good = fleet.releases.good;
     // A restart is not admitted, and keeps the good release whatever its state.
     let Ok(SettingsChoice { summary, content }) = ledger.choose_settings(fleet, request) else {
-        return RolloutSettings {
-            from: good,
-            to: good,
-            ..RolloutSettings::default()
-        };
+        return RolloutSettings::keeping(fleet);
     };
     let fleet = ledger.fleets.get_mut(name).expect("found above");
     let releases = &mut fleet.releases;

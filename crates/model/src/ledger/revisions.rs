@@ -17,6 +17,7 @@ use crate::feature::Feature;
 use crate::fleet::{InstanceView, VersionRef};
 use crate::ids::{RolloutId, TaskId};
 use crate::names::{FleetName, InstanceName, SecretName};
+use crate::reason::{EndReason, ReasonCode};
 use crate::release::{ReleaseRef, ReleaseSettings, SettingChange, SettingsRevision};
 use crate::resource::{FleetSettings, SettingValue};
 use crate::task::{BatchAction, BatchOrder, BatchOutput};
@@ -233,6 +234,27 @@ pub struct RolloutSettings {
     pub is_restored: bool,
     /// The failed rollout whose settings or secret versions it leaves out.
     pub avoids: Option<RolloutId>,
+}
+
+impl RolloutSettings {
+    /// Those of a rollout that keeps the fleet's good settings.
+    pub fn keeping(fleet: &FleetRecord) -> RolloutSettings {
+        RolloutSettings {
+            from: fleet.releases.good,
+            to: fleet.releases.good,
+            ..RolloutSettings::default()
+        }
+    }
+
+    /// One line for each change, and one for the settings that are left out.
+    pub fn describe(&self) -> Vec<String> {
+        let avoided = self
+            .avoids
+            .map(|rollout| ReasonCode::LastGoodSettings { rollout });
+        let avoided = avoided.map(|code| EndReason::from(code).to_string());
+        let changes = self.changes.iter().map(ToString::to_string);
+        changes.chain(avoided).collect()
+    }
 }
 
 impl Rollout {

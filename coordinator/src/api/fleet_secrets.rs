@@ -1,0 +1,133 @@
+//! The secrets of fleets in the `Resources` service.
+
+use oast_model::ledger::{Command, FleetRecord, FleetSecret, Ledger, SecretScope};
+use oast_model::names::{FleetName, SecretName, TeamName};
+use oast_model::principal::AccessVerb;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::auth::ApiCaller;
+use super::fleets::find_fleet;
+use super::runs::{parse, request_id};
+use super::{ApiService, status};
+
+impl ApiService {
+    /// Resolves a fleet for a caller who manages its secrets.
+    async fn secret_owner(
+        &self,
+        caller: &ApiCaller,
+        team: &str,
+        fleet: &str,
+        name: &SecretName,
+    ) -> Result<(TeamName, FleetName), Status> {
+        let fleet = named_fleet(team, fleet)?;
+        let view = self.farm.read().await?;
+        let spec = &find_fleet(&view, &fleet, caller)?.spec;
+        caller.aim_at(
+            "secret",
+            format!("{name} of fleet {}", spec.name),
+            &spec.team,
+        );
+        caller.may(AccessVerb::Manage, Some(&spec.team))?;
+        Ok((spec.team.clone(), spec.name.clone()))
+    }
+
+    pub(super) async fn set_fleet_secret(
+        &self,
+        caller: &ApiCaller,
+        asked: v1::SetSecretRequest,
+    ) -> Result<v1::Secret, Status> {
+        let id = request_id(&asked.request_id)?;
+        let name: SecretName = parse("name", &asked.name)?;
+        let (team, fleet) = self
+            .secret_owner(caller, &asked.team, &asked.fleet, &name)
+            .await?;
+        if asked.branches.is_some() || asked.pipelines.is_some() {
+            let why = "no step receives a fleet's secret, so it has no branches or pipelines";
+            return Err(status::invalid("fleet", why));
+        }
+        let scope = SecretScope::Fleet(team, fleet.clone());
+        let storing = self
+            .secrets
+            .prepare_for_fleet(scope, name.clone(), &asked.value, None);
+        let command = storing.await?;
+        self.write(caller, id, command).await?;
+        let view = self.farm.read().await?;
+        let stored = view
+            .fleets()
+            .get(&fleet)
+            .and_then(|fleet| Some(self.fleet_secret(&view, fleet, &name, fleet.secret(&name)?)));
+        stored.ok_or_else(|| status::not_found("secret", name))
+    }
+
+    pub(super) async fn delete_fleet_secret(
+        &self,
+        caller: &ApiCaller,
+        asked: v1::DeleteSecretRequest,
+    ) -> Result<(), Status> {
+        let id = request_id(&asked.request_id)?;
+        let name: SecretName = parse("name", &asked.name)?;
+        let (_, fleet) = self
+            .secret_owner(caller, &asked.team, &asked.fleet, &name)
+            .await?;
+        let command = Command::DeleteFleetSecret { fleet, name };
+        self.write(caller, id, command).await?;
+        Ok(())
+    }
+
+    pub(super) async fn list_fleet_secrets(
+        &self,
+        caller: &ApiCaller,
+        asked: &v1::ListSecretsRequest,
+    ) -> Result<v1::ListSecretsResponse, Status> {
+        let name = named_fleet(&asked.team, &asked.fleet)?;
+        let view = self.read_ledger(caller).await?;
+        let fleet = find_fleet(&view, &name, caller)?;
+        Ok(v1::ListSecretsResponse {
+            fleet_secrets: self.secrets_of(&view, fleet),
+            ..v1::ListSecretsResponse::default()
+        })
+    }
+
+    /// A fleet's secrets, without their values.
+    pub(super) fn secrets_of(&self, view: &Ledger, fleet: &FleetRecord) -> Vec<v1::Secret> {
+        let all = fleet.secrets();
+        all.map(|(name, secret)| self.fleet_secret(view, fleet, name, secret))
+            .collect()
+    }
+
+    fn fleet_secret(
+        &self,
+        view: &Ledger,
+        fleet: &FleetRecord,
+        name: &SecretName,
+        secret: &FleetSecret,
+    ) -> v1::Secret {
+        let record = &secret.record;
+        let id = fleet.secret_id(name, record.version);
+        v1::Secret {
+            team: fleet.spec.team.to_string(),
+            fleet: fleet.spec.name.to_string(),
+            name: name.to_string(),
+            version: record.version,
+            running_version: view.running_secret(fleet, name).unwrap_or(0),
+            set_at_ms: record.set_at.as_millis(),
+            set_by: record.set_by.clone(),
+            problem: match self.secrets.can_open(view, &id) {
+                true => String::new(),
+                false => "the member lacks the key that encrypted it; see `oast doctor`".to_owned(),
+            },
+            ..v1::Secret::default()
+        }
+    }
+}
+
+fn named_fleet(team: &str, fleet: &str) -> Result<FleetName, Status> {
+    match team {
+        "" => parse("fleet", fleet),
+        _ => Err(status::invalid(
+            "team",
+            "leave it empty for a fleet's secret",
+        )),
+    }
+}

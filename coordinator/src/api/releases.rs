@@ -1,0 +1,135 @@
+//! What applying a fleet means for its settings: the plan, the rollout, or why they wait.
+
+use oast_model::ledger::{FleetRecord, Ledger, RolloutRequest, RolloutSettings};
+use oast_model::resource::{FleetSpec, Resource};
+use oast_model::rollout::forecast;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::auth::ApiCaller;
+use super::rollout_control::plan_to_proto;
+use super::{ApiService, status};
+
+/// The fleet as it would be after the apply, if that starts or queues a rollout of its settings.
+pub(super) fn fleet_to_roll_out(
+    view: &Ledger,
+    wanted: &Resource,
+    hold: bool,
+) -> Option<FleetRecord> {
+    match wanted {
+        Resource::Fleet(spec) if !hold => view.fleet_with_new_settings(spec),
+        _ => None,
+    }
+}
+
+impl ApiService {
+    /// Plans the rollout of a fleet's new settings, or fails as applying them would. There is no plan
+    /// while another rollout is active, or if the fleet's instances are not observed.
+    pub(super) fn plan_settings(
+        &self,
+        view: &Ledger,
+        caller: &ApiCaller,
+        fleet: &FleetRecord,
+    ) -> Result<Option<v1::RolloutPlan>, Status> {
+        let request = view.declared_request(fleet, &caller.principal.name);
+        let request = request.map_err(|rejection| status::rejected(&rejection))?;
+        let request = request.filter(|_| fleet.active.is_none());
+        Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
+    }
+
+    fn forecast_settings(
+        &self,
+        view: &Ledger,
+        fleet: &FleetRecord,
+        request: &RolloutRequest,
+    ) -> Option<v1::RolloutPlan> {
+        let name = &fleet.spec.name;
+        let seen = self.live_state.observation(name);
+        let seen = seen.filter(|seen| seen.error.is_none())?;
+        let settings = view.choose_settings(fleet, request).ok()?.summary;
+        let mut preview = fleet.previewing(request);
+        // Applying a set that scales keeps its current size.
+        for current in &view.fleets().get(name)?.spec.sets {
+            let mut sets = preview.spec.sets.iter_mut();
+            if let Some(set) = sets.find(|set| set.name == current.name)
+                && let Some(reach) = set.reach
+            {
+                set.count = current.count.clamp(reach.least, reach.most);
+            }
+        }
+        let plan = forecast(&preview, &seen, &settings.to.of(&request.version), false).ok()?;
+        let frozen = view
+            .frozen(name)
+            .map(|frozen| format!("it waits while the fleet is frozen {frozen}"));
+        let findings = seen.findings.iter().map(ToString::to_string);
+        let warnings = frozen.into_iter().chain(findings).collect();
+        let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
+        Some(with_settings(plan, &settings))
+    }
+}
+
+/// Adds the changes of settings to a plan, below its first line.
+pub(super) fn with_settings(
+    mut plan: v1::RolloutPlan,
+    settings: &RolloutSettings,
+) -> v1::RolloutPlan {
+    plan.settings = settings.describe();
+    let lines = plan.settings.iter().map(|line| format!("     {line}\n"));
+    let second_line = plan.text.find('\n').map_or(0, |end| end + 1);
+    plan.text
+        .insert_str(second_line, &lines.collect::<String>());
+    plan
+}
+
+/// Says what becomes of declared settings that do not roll out now.
+pub(super) fn settings_notes(view: &Ledger, wanted: &Resource, hold: bool) -> Vec<String> {
+    let Resource::Fleet(spec) = wanted else {
+        return Vec::new();
+    };
+    let name = &spec.name;
+    let stored = view.fleets().get(name);
+    let named = spec.settings.secrets().into_iter();
+    let unset = named.filter(|secret| stored.is_none_or(|fleet| fleet.secret(secret).is_none()));
+    let mut notes: Vec<String> = unset
+        .map(|secret| {
+            format!(
+                "Fleet {name} has no secret {secret} yet. Before its next rollout: oast secret set {secret} --fleet {name}"
+            )
+        })
+        .collect();
+    notes.extend(stored.and_then(|fleet| delay(view, fleet, spec, hold)));
+    notes
+}
+
+fn delay(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec, hold: bool) -> Option<String> {
+    let name = &spec.name;
+    let changed = view.fleet_with_new_settings(spec);
+    if view
+        .unreleased_changes(changed.as_ref().unwrap_or(stored))
+        .is_empty()
+    {
+        return None;
+    }
+    let is_queued = match changed {
+        Some(_) => !hold,
+        None => stored.releases.pending.is_some(),
+    };
+    if is_queued {
+        let active = stored.active?;
+        return Some(format!(
+            "The settings of fleet {name} roll out when {active} has ended."
+        ));
+    }
+    let version = &stored.target.as_ref()?.version;
+    Some(
+        match view.declared_request(changed.as_ref().unwrap_or(stored), "") {
+            Err(rejection) if !hold => {
+                format!("Fleet {name} does not run its declared settings: {rejection}")
+            }
+            Err(_) => format!("The settings of fleet {name} wait for its next version."),
+            Ok(_) => format!(
+                "The settings of fleet {name} wait for its next version. To roll them out now: oast rollout start {name} {version}"
+            ),
+        },
+    )
+}
