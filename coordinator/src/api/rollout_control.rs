@@ -265,6 +265,9 @@ pub(super) fn plan_to_proto(
     v1::RolloutPlan {
         id: id.map(|id| id.to_string()).unwrap_or_default(),
         fleet: plan.fleet.to_string(),
+        from_revision: plan.from.as_ref().map_or(0, |from| from.revision.0),
+        to_revision: plan.to.revision.0,
+        settings: Vec::new(),
         from: plan
             .from
             .map(|from| from.version.to_string())

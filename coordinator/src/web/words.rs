@@ -182,24 +182,24 @@ pub(super) fn short(commit: &str) -> &str {
 pub(super) fn colour(version: &str) -> &'static str {
     const CLASSES: [&str; 8] = ["v0", "v1", "v2", "v3", "v4", "v5", "v6", "v7"];
     let number = version.rsplit(':').next();
-    let number = number.and_then(|number| number.parse::<usize>().ok());
-    CLASSES[number.unwrap_or(0) % CLASSES.len()]
+    // The settings revision of a release shifts the colour of its version.
+    let parts = number.into_iter().flat_map(|number| number.split('+'));
+    let parts = parts.filter_map(|part| part.parse::<usize>().ok());
+    CLASSES[parts.fold(0, usize::wrapping_add) % CLASSES.len()]
 }
 
 /// An image version as a link; empty if there is no version.
 pub(super) fn version(version: &str) -> Markup {
-    html! {
-        @if let Some((image, number)) = version.split_once(':') {
-            a.version.(colour(version)) href={ "/images/" (image) "/" (number) } { (version) }
-        }
-    }
+    release(version, 0)
 }
 
-/// A version as a link, followed by its settings revision if it has one.
+/// A release as a link to its version; empty if there is no version.
 pub(super) fn release(name: &str, revision: u64) -> Markup {
+    let release = oast_proto::release::name(name, revision);
     html! {
-        (version(name))
-        @if revision > 0 && !name.is_empty() { span title="settings revision" { "+" (revision) } }
+        @if let Some((image, number)) = name.split_once(':') {
+            a.version.(colour(&release)) href={ "/images/" (image) "/" (number) } { (release) }
+        }
     }
 }
 

@@ -186,11 +186,14 @@ impl FleetRecord {
         Some(self.releases.revision_on(view)?.of(view.version.as_ref()?))
     }
 
-    /// Whether an instance is known to have another version, or other settings, than the good ones.
+    /// Whether an instance has another version, or other settings, than the good ones. Unknown
+    /// settings count as other ones, unless a guest daemon can still tell.
     pub fn has_drifted(&self, view: &InstanceView) -> bool {
-        let revision = self.releases.revision_on(view);
-        (view.version.is_some() && view.version != self.good)
-            || revision.is_some_and(|revision| revision != self.releases.good)
+        let has_other_settings = match self.releases.revision_on(view) {
+            Some(revision) => revision != self.releases.good,
+            None => view.guest.is_none(),
+        };
+        view.version.is_some() && (view.version != self.good || has_other_settings)
     }
 
     /// Whether a move to this version and these settings returns to what ran well recently, so
