@@ -302,12 +302,14 @@ impl FleetProvider for CloudWithDaemons {
     async fn create(&self, target: &OperationTarget, image: &ImageRef) -> Observed {
         let made = self.provider.create(target, image).await?;
         self.boot(&target.id, target.identity.as_deref());
+        self.journal.lock().unwrap().extend(target.settings.clone());
         Ok(made)
     }
 
     async fn reimage(&self, target: &OperationTarget, image: &ImageRef) -> Observed {
         let made = self.provider.reimage(target, image).await?;
         self.boot(&target.id, target.identity.as_deref());
+        self.journal.lock().unwrap().extend(target.settings.clone());
         Ok(made)
     }
 

@@ -309,3 +309,25 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
     );
     app.bench.farm.end().await;
 }
+
+#[tokio::test]
+async fn only_an_azure_instance_without_the_daemon_gets_its_settings_at_creation() {
+    let app = AppBench::new().await;
+    let mut batch = app.deploy(1, 1, "PORT");
+    let azure = serde_json::json!({"size": "", "subnet": ""});
+    batch.fleet.azure = serde_json::from_value(azure).unwrap();
+    let mut windows = batch.clone();
+    windows.daemons.clear();
+    windows.image.as_mut().unwrap().app = Some(Box::default());
+    let steps = app.steps(1, &windows).await;
+    let document: serde_json::Value = serde_json::from_str(&steps[1]).unwrap();
+    assert_eq!(document["env"]["PORT"], "0300\n$");
+
+    let linux = AssignedBatch {
+        fleet: batch.fleet,
+        ..app.deploy(2, 1, "PORT")
+    };
+    let steps = app.steps(2, &linux).await;
+    assert!(steps.iter().all(|step| !step.contains("PORT")), "{steps:?}");
+    app.bench.farm.end().await;
+}
