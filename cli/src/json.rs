@@ -168,9 +168,22 @@ shapes! {
         gates: Vec<String>, back: bool, skipped: Vec<String>, waiting: Option<Waiting>,
         restarts: Vec<String>,
         policy_enforced: bool, overridden: Option<Signed>,
+        hooks: Vec<RolloutHook>,
         status: Option<StatusSummary>,
         from_revision: u64, to_revision: u64, settings: Vec<String>,
     }
+    RolloutHook {
+        time: String, command: String, state: String, reason: String, execution: String,
+        irreversible: bool,
+    }
+    CommandExecution {
+        id: String, fleet: String, command: String, cause: String, rollout: String,
+        requested_by: String, release: String, state: String, ended: bool, reason: String,
+        exit_code: Option<i32>, created_at_ms: u64, ended_at_ms: u64, has_instance: bool,
+        note: String,
+    }
+    ScheduledJob { command: String, schedules: Vec<String>, next_at_ms: u64, waiting: String }
+    ListCommandsResponse { executions: Vec<CommandExecution>, jobs: Vec<ScheduledJob> }
     Said { what: String, signed: Option<Signed> }
     RolloutPlan {
         id: String, fleet: String, from: String, to: String, batches: Vec<PlannedBatch>,
@@ -178,6 +191,7 @@ shapes! {
         extra: Vec<String>, protected: Vec<String>, problem: String, warnings: Vec<String>,
         routes: Vec<String>,
         from_revision: u64, to_revision: u64, settings: Vec<String>,
+        hooks: Vec<RolloutHook>,
     }
     PlannedBatch { kind: String, instances: Vec<String>, soak_ms: u64, wave: u32 }
     FreezeResponse { changed: bool }

@@ -15,6 +15,7 @@ pub mod auth;
 mod changes;
 mod channels;
 mod checksum;
+mod commands;
 mod convert;
 mod diagnosis;
 mod expiry;

@@ -11,6 +11,7 @@ use oast_replication::consensus::replica::RaftRole;
 use crate::leader::LeaderService;
 use crate::ledger_client::LedgerClient;
 
+mod commands;
 pub mod ended;
 mod figures;
 mod group;
@@ -20,6 +21,7 @@ mod work;
 /// Registers the member's gauges.
 pub fn publish(metrics: &MetricsRegistry, farm: &LedgerClient, leader: &Arc<LeaderService>) {
     group::publish(metrics, farm);
+    commands::publish(metrics, farm.clone());
     work::publish(metrics, farm.clone(), leader.clone());
     figures::publish(metrics, farm.clone(), leader.clone());
     status::publish(metrics, farm.clone(), leader.clone());

@@ -122,6 +122,7 @@ impl HistoryPruner {
                 Ok(true) => PAUSE,
                 Ok(false) => {
                     self.prune_evidence().await;
+                    self.remove_command_logs().await;
                     now = None;
                     REST
                 }
@@ -212,6 +213,21 @@ impl HistoryPruner {
             error,
             "Old evidence was not removed; the next sweep retries."
         );
+    }
+
+    /// Removes the logs of executions that their fleets have forgotten.
+    async fn remove_command_logs(&self) {
+        let (store, view) = (self.store.clone(), self.farm.view());
+        let removing = move || {
+            let mut folders = view.obsolete_command_logs(store.log_folders()?).into_iter();
+            folders.try_for_each(|folder| store.remove_logs(&folder))
+        };
+        let gate = self.farm.store();
+        match gate.run(&self.tasks, "remove-logs", removing).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => warn!(error = %chain(&error), "Logs were not removed."),
+            Err(error) => warn!(%error, "Logs were not removed."),
+        }
     }
 
     /// Removes the logs of pruned runs.

@@ -19,6 +19,7 @@ mod ansi;
 mod asset;
 mod attention;
 mod cluster;
+mod commands;
 mod diagnosis;
 mod expiry;
 mod filters;
@@ -70,6 +71,8 @@ pub fn routes(api: ApiService) -> Router {
     }
     let pages = pages
         .route("/runs/{id}/log", get(log::log))
+        .route("/rollouts/{id}/log", get(log::log))
+        .route("/commands/{id}/log", get(log::log))
         // Also matches a version as `/images/{team}/{name}/{number}`.
         .route("/images/{name}/{number}/{document}", get(view::show))
         .route("/images/{team}/{name}/{number}/{document}", get(view::show))

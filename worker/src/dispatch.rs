@@ -14,6 +14,7 @@ use crate::bake::cloud::CloudBaker;
 use crate::bake::engine::DiskEngine;
 use crate::bake::{BakeContext, BakeRequest};
 use crate::batch::{AssignedBatch, BatchExecutor};
+use crate::command::CommandExecutor;
 use crate::guest::GuestClient;
 use crate::provider::{ProviderSet, missing_provider_message};
 use crate::publish::{self, ImageCopy, ImageGallery};
@@ -150,6 +151,18 @@ impl runner::TaskExecutor for TaskDispatcher {
                 };
                 gallery.unpublish(attempt, &removal, is_image_gone).await?;
                 Ok(WorkOutput::Published)
+            }
+            WorkOrder::Command(order) => {
+                let kind = order.fleet.provider;
+                let Some(provider) = self.providers.by_kind(kind) else {
+                    return Err(AttemptError::errored(missing_provider_message(kind)));
+                };
+                let executor = CommandExecutor {
+                    provider: provider.clone(),
+                    guests: self.guests.clone(),
+                    clock: self.clock.clone(),
+                };
+                Ok(WorkOutput::Command(executor.run(attempt, &order).await?))
             }
             WorkOrder::Batch {
                 order,

@@ -3,7 +3,7 @@
 //! * [`session`] holds the stream to the leader; [`runner`] runs one attempt per lease.
 //! * [`source`] checks out a commit, [`bake`] builds the image, [`test`] boots and checks it.
 //! * [`batch`] replaces instances through a [`provider`]; [`observe`] reports the state of fleets.
-//!   Both reach the daemons in instances through [`guest`].
+//!   [`command`] runs hooks and jobs. All three reach the daemons in instances through [`guest`].
 //!
 //! A worker schedules nothing and holds no farm state, only caches. Namespaces, the Debian
 //! bootstrap, disk formats and Azure are in other crates.
@@ -24,6 +24,7 @@ pub mod bake;
 pub mod batch;
 mod callback;
 pub mod check;
+pub mod command;
 pub mod config;
 mod credentials;
 pub mod diagnosis;

@@ -32,6 +32,7 @@ use oast_model::names::SecretName;
 use oast_model::pipeline::StartConditions;
 use oast_model::task::{
     AttemptOutcome, CommitSummary, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
+    command_log_folder,
 };
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -399,10 +400,11 @@ impl TaskRunner {
         };
         self.count_slots();
         let key = SegmentKey {
-            run: assignment.run.map_or_else(
-                || format!("repair-{}", assignment.team),
-                |run| run.to_string(),
-            ),
+            run: match (assignment.run, &assignment.work) {
+                (Some(run), _) => run.to_string(),
+                (None, WorkOrder::Command(order)) => command_log_folder(order.task.execution),
+                (None, _) => format!("repair-{}", assignment.team),
+            },
             task: assignment.task.to_string(),
             attempt: assignment.token.as_u64(),
         };

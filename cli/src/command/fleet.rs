@@ -1,6 +1,7 @@
 //! `oast fleet`: shows fleets and their instances, restarts them, and promotes versions.
 
 mod adopt;
+pub(super) mod commands;
 mod exec;
 mod logs;
 mod promote;
@@ -53,6 +54,12 @@ enum FleetCommand {
     Evidence(evidence::EvidenceArgs),
     /// Replace instances with new ones of the same version, within the budget
     Restart(restart::RestartArgs),
+    /// Run a command once, in a temporary instance; exit with 1 unless it succeeds
+    Run(commands::RunCommandArgs),
+    /// List the recent hooks, jobs and manual commands, or print the log of one
+    Commands(commands::ListCommandsArgs),
+    /// Stop a hook, job or manual command by deleting its instance
+    Cancel(commands::CancelCommandArgs),
     /// Roll the version that one fleet runs successfully out to another, after showing a plan
     Promote(promote::PromoteFleetArgs),
     /// Let a fleet manage an existing Azure scale set, after showing a plan
@@ -69,6 +76,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             FleetCommand::Adopt(args) => adopt::adopt(args, output).await,
             FleetCommand::Release(args) => adopt::release(args, output).await,
             FleetCommand::Restart(args) => restart::restart(connect, output, args).await,
+            FleetCommand::Run(args) => commands::run(connect, output, args).await,
+            FleetCommand::Commands(args) => commands::list(connect, output, args).await,
+            FleetCommand::Cancel(args) => commands::cancel(connect, output, args).await,
             FleetCommand::Promote(args) => promote::promote(connect, output, args).await,
             FleetCommand::Logs(args) => logs::logs(connect, output, args).await,
             FleetCommand::Exec(args) => exec::exec(connect, args).await,

@@ -186,7 +186,40 @@ impl<'a> StreamFollower<'a> {
 
     /// Follows a run's log, starting after these positions.
     pub fn logs(&mut self, run: &str, follow: bool, after: Vec<v1::LogPosition>) {
-        let (client, sender, run) = (self.client, self.sender.clone(), run.to_owned());
+        let run = run.to_owned();
+        self.log_stream(after, move |member, after| {
+            let request = v1::TailLogsRequest {
+                run: run.clone(),
+                task: String::new(),
+                follow,
+                after,
+            };
+            async move { member.runs().tail_logs(request).await }
+        });
+    }
+
+    /// Follows the log of an execution, or of a rollout's hooks, until it ends.
+    pub fn command_log(&mut self, of: &str) {
+        let of = of.to_owned();
+        self.log_stream(Vec::new(), move |member, after| {
+            let request = v1::TailCommandLogRequest {
+                of: of.clone(),
+                follow: true,
+                after,
+            };
+            async move { member.fleets().tail_command_log(request).await }
+        });
+    }
+
+    /// Follows the log that `tail` opens after the given positions.
+    fn log_stream<Fut>(
+        &mut self,
+        after: Vec<v1::LogPosition>,
+        tail: impl Fn(MemberClient, Vec<v1::LogPosition>) -> Fut + 'a,
+    ) where
+        Fut: Future<Output = Result<Response<Streaming<v1::LogLines>>, Status>> + 'a,
+    {
+        let (client, sender) = (self.client, self.sender.clone());
         self.logs += 1;
         self.work.push(Box::pin(async move {
             let read: BTreeMap<_, _> = after
@@ -201,13 +234,7 @@ impl<'a> StreamFollower<'a> {
                     token: *token,
                     offset: *offset,
                 });
-                let request = v1::TailLogsRequest {
-                    run: run.clone(),
-                    task: String::new(),
-                    follow,
-                    after: after.collect(),
-                };
-                async move { member.runs().tail_logs(request).await }
+                tail(member, after.collect())
             };
             pump_to_end(client, &sender, open, |lines: v1::LogLines| {
                 for position in &lines.positions {

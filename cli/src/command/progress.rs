@@ -163,6 +163,11 @@ impl ProgressPrinter {
                 note(format!("  {}", plain(change)));
             }
         }
+        for hook in rollout.hooks.iter().filter(|hook| hook.state != "pending") {
+            if self.changed(&hook.execution, &hook.state) {
+                note(format!("  {}", describe_hook(hook)));
+            }
+        }
         for (place, batch) in rollout.batches.iter().enumerate() {
             let key = format!("{id}/{place}");
             for reading in batch
@@ -191,9 +196,9 @@ impl ProgressPrinter {
             }
         }
         let waiting = rollout.waiting.clone().unwrap_or_default();
-        // A soak is a batch phase, which has already been printed.
+        // The phases of batches and hooks have already been printed.
         let waits = match waiting.kind.as_str() {
-            "" | "soak" => String::new(),
+            "" | "soak" | "hook" => String::new(),
             _ => plain(&waiting.text),
         };
         let before = self.waits.insert(id.clone(), waits.clone());
@@ -270,6 +275,19 @@ impl ProgressPrinter {
             .as_deref()
             != Some(phase)
     }
+}
+
+/// One line about a rollout's hook.
+pub fn describe_hook(hook: &v1::RolloutHook) -> String {
+    let mut text = format!("hook {} ({}", hook.command, hook.time);
+    if !hook.execution.is_empty() {
+        let _ = write!(text, ", {}", hook.execution);
+    }
+    let end = match hook.reason.as_str() {
+        "" => &hook.state,
+        _ => &hook.reason,
+    };
+    plain(&format!("{text}) {end}"))
 }
 
 /// A gate by its number and key: `gate 2 (webhook)`.

@@ -17,7 +17,7 @@ use super::block_on;
 use super::evidence::{self, WithEvidence};
 use super::fleet::get as get_fleet;
 use super::image::diff::{self, DiffArgs};
-use super::progress::{ProgressPrinter, gate};
+use super::progress::{ProgressPrinter, describe_hook, gate};
 use super::run::time;
 use super::watch::follow_rollout;
 use crate::client::FarmClient;
@@ -50,8 +50,10 @@ enum RolloutCommand {
     Start(control::StartArgs),
     /// Pause a rollout after the current batch
     Pause(control::ControlArgs),
-    /// Resume a paused rollout; a failed batch is retried
+    /// Resume a paused rollout; a failed batch or hook is retried
     Resume(control::ControlArgs),
+    /// Continue without the hook that failed or whose outcome is unknown
+    SkipHook(control::ControlArgs),
     /// Skip the remaining soak time of the current batch
     Promote(control::PromoteRolloutArgs),
     /// Approve a rollout
@@ -118,6 +120,9 @@ enum RolloutCommand {
         /// Reason to record
         #[arg(long, default_value = "")]
         reason: String,
+        /// Also stop a running hook, instead of waiting for it
+        #[arg(long)]
+        force: bool,
         /// Skip the confirmation
         #[arg(long)]
         yes: bool,
@@ -171,6 +176,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::Resume(word) => {
                 control::send_control(connect, output, "resume", word).await
             }
+            RolloutCommand::SkipHook(word) => {
+                control::send_control(connect, output, "skip_hook", word).await
+            }
             RolloutCommand::Promote(args) => control::promote(connect, output, args).await,
             RolloutCommand::Approve(word) => {
                 control::send_control(connect, output, "approve", word).await
@@ -217,10 +225,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     DiffArgs::between(&rollout.from, &rollout.to, *packages, connect, output);
                 diff::run(&between).await
             }
-            RolloutCommand::Abort { of, reason, yes } => {
+            RolloutCommand::Abort {
+                of,
+                reason,
+                force,
+                yes,
+            } => {
                 let client = connect.client()?;
                 let id = resolve(&client, of, true).await?;
-                abort(connect, output, &id, reason, *yes).await
+                abort(connect, output, &id, reason, *yes, *force).await
             }
             RolloutCommand::Rollback(args) => rollback(connect, output, args).await,
         }
@@ -356,6 +369,7 @@ pub async fn abort(
     id: &str,
     reason: &str,
     yes: bool,
+    force: bool,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let before = get(&client, id).await?;
@@ -389,12 +403,24 @@ pub async fn abort(
         rollout: id.to_owned(),
         reason: reason.to_owned(),
     };
-    let rollout = client
+    let mut rollout = client
         .call(|member| {
             let request = request.clone();
             async move { member.fleets().abort_rollout(request).await }
         })
         .await?;
+    let running = rollout.hooks.iter().find(|hook| hook.state == "running");
+    match running.cloned() {
+        Some(hook) if force => {
+            super::fleet::commands::stop(&client, &rollout.fleet, &hook.execution, reason).await?;
+            rollout = get(&client, id).await?;
+        }
+        Some(hook) => note(format!(
+            "The rollback waits for hook {}. To stop it: oast rollout abort {id} --force",
+            plain(&hook.command)
+        )),
+        None => {}
+    }
     let text = format!("rollout {id} is {}\n", rollout.phase.replace('_', " "));
     output.one(id, &json::Rollout::from(rollout), || text)?;
     if output.is_text() {
@@ -578,6 +604,13 @@ pub fn detail(rollout: &v1::Rollout) -> String {
     for said in &rollout.said {
         let who = said.signed.as_ref().map(format_signed).unwrap_or_default();
         let _ = writeln!(text, "{} {who}", plain(&said.what.replace('_', " ")));
+    }
+    for hook in &rollout.hooks {
+        let _ = writeln!(text, "{}", describe_hook(hook));
+        if !matches!(hook.state.as_str(), "pending" | "succeeded") {
+            let (fleet, execution) = (&rollout.fleet, &hook.execution);
+            let _ = writeln!(text, "  log: oast fleet commands {fleet} {execution}");
+        }
     }
     for batch in &rollout.batches {
         let _ = writeln!(

@@ -57,6 +57,9 @@ pub struct CancelArgs {
     /// Reason to record
     #[arg(long, default_value = "")]
     reason: String,
+    /// Also stop a rollout's running hook, instead of waiting for it
+    #[arg(long)]
+    force: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -108,6 +111,7 @@ pub fn cancel(args: &CancelArgs) -> anyhow::Result<ProcessExit> {
             &id,
             &args.reason,
             args.yes,
+            args.force,
         )),
     }
 }
@@ -269,6 +273,10 @@ pub async fn await_rollout(
         .until_end(timeout, |event, follower| {
             match event {
                 FollowEvent::Rollout(rollout) => {
+                    let has_log = !rollout.hooks.is_empty() && !rollout.ended;
+                    if last.is_none() && has_log && states.is_none() {
+                        follower.command_log(id);
+                    }
                     if let Some(output) = states {
                         output.one(
                             &rollout.id,
@@ -286,10 +294,8 @@ pub async fn await_rollout(
                 FollowEvent::Evidence(found) => story.evidence(found),
                 FollowEvent::Resumed => story.resumed(),
                 FollowEvent::Silence => note("  (still going)"),
-                FollowEvent::Run(_)
-                | FollowEvent::Fleet(_)
-                | FollowEvent::Lines(_)
-                | FollowEvent::FleetLines(_) => {}
+                FollowEvent::Lines(lines) => story.lines(&lines.lines),
+                FollowEvent::Run(_) | FollowEvent::Fleet(_) | FollowEvent::FleetLines(_) => {}
             }
             Ok(())
         })

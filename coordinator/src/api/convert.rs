@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use oast_model::fleet::{GateOutcome, InstanceState, ObservedFleet};
 use oast_model::ledger::{
-    BatchKind, BatchPhase, FleetProgress, FleetRecord, ImageRecord, ImageVersion, Ledger,
-    OperatorStamp, PolicyUse, Rollout, RolloutRecord, Run, RunRecord, StageKind, StageState,
-    VersionSource,
+    BatchKind, BatchPhase, FleetProgress, FleetRecord, HookState, ImageRecord, ImageVersion,
+    Ledger, OperatorStamp, PolicyUse, Rollout, RolloutHook, RolloutRecord, Run, RunRecord,
+    StageKind, StageState, VersionSource,
 };
 use oast_model::resource::FleetPolicy;
 use oast_model::rollout::{RolloutWait, WaitContext, instance_names};
@@ -16,7 +16,9 @@ use oast_model::status::{self, FleetStatus, InstanceCondition, StatusSummary, en
 pub(super) use oast_model::status::{
     rollout_phase_name as rollout_phase, run_phase_name as run_phase,
 };
-use oast_model::task::{AttemptRecord, RunOrigin, StepPhase, StepRecord, Task, TaskPhase};
+use oast_model::task::{
+    AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskPhase,
+};
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 
@@ -338,6 +340,35 @@ pub(super) fn fleet(
     }
 }
 
+/// How a command ended; empty if it succeeded.
+pub(super) fn command_failure(end: &CommandEnd) -> String {
+    match end {
+        CommandEnd::Succeeded => String::new(),
+        other => other.to_string(),
+    }
+}
+
+/// Converts the hooks of a rollout or a plan.
+pub(super) fn hooks(list: &[RolloutHook]) -> Vec<v1::RolloutHook> {
+    let hooks = list.iter().map(|hook| {
+        let (state, reason) = match &hook.state {
+            HookState::Pending => ("pending", String::new()),
+            HookState::Active => ("running", String::new()),
+            HookState::Ended(end) => (end.as_str(), command_failure(end)),
+            HookState::Skipped => ("skipped", String::new()),
+        };
+        v1::RolloutHook {
+            time: hook.time.as_str().to_owned(),
+            command: hook.command.clone(),
+            state: state.to_owned(),
+            reason,
+            execution: hook.execution.map(|id| id.to_string()).unwrap_or_default(),
+            irreversible: hook.is_irreversible,
+        }
+    });
+    hooks.collect()
+}
+
 pub(super) fn signed(signed: &OperatorStamp) -> v1::Signed {
     v1::Signed {
         by: signed.by.clone(),
@@ -477,6 +508,7 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
             .map(|gate| gate.as_str().to_owned())
             .collect(),
         back: rollout.back,
+        hooks: hooks(&rollout.hooks.list),
         restarts: rollout.restarts.iter().map(ToString::to_string).collect(),
         skipped: rollout.skipped.iter().map(ToString::to_string).collect(),
         waiting: wait.as_ref().map(|wait| waiting(rollout, wait)),

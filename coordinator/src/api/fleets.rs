@@ -314,6 +314,44 @@ impl Fleets for ApiService {
         let restart = self.begin_restart(&caller, request.into_inner()).await?;
         Ok(Response::new(restart))
     }
+
+    async fn run_command(
+        &self,
+        request: tonic::Request<v1::RunCommandRequest>,
+    ) -> Result<Response<v1::CommandExecution>, Status> {
+        let caller = caller(&request)?;
+        let started = self.start_command(&caller, request.into_inner()).await?;
+        Ok(Response::new(started))
+    }
+
+    async fn list_commands(
+        &self,
+        request: tonic::Request<v1::ListCommandsRequest>,
+    ) -> Result<Response<v1::ListCommandsResponse>, Status> {
+        let caller = caller(&request)?;
+        let found = self.commands_of(&caller, &request.into_inner()).await?;
+        Ok(Response::new(found))
+    }
+
+    async fn cancel_command(
+        &self,
+        request: tonic::Request<v1::CancelCommandRequest>,
+    ) -> Result<Response<v1::CommandExecution>, Status> {
+        let caller = caller(&request)?;
+        let stopped = self.stop_command(&caller, request.into_inner()).await?;
+        Ok(Response::new(stopped))
+    }
+
+    type TailCommandLogStream = ResponseStream<v1::LogLines>;
+
+    async fn tail_command_log(
+        &self,
+        request: tonic::Request<v1::TailCommandLogRequest>,
+    ) -> Result<Response<ResponseStream<v1::LogLines>>, Status> {
+        let caller = caller(&request)?;
+        let lines = self.tail_command(&caller, request.into_inner()).await?;
+        Ok(Response::new(lines))
+    }
 }
 
 impl ApiService {

@@ -1,4 +1,4 @@
-//! Logs of a run from the artifact store, which every member can read.
+//! Logs of runs and commands from the artifact store, which every member can read.
 //!
 //! Each task attempt has its own log segment. Segments are merged in timestamp order. A segment
 //! with written but unread data holds back later lines of the others until it has been read
@@ -9,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_artifacts::{LogReader, LogRecord, LogStream, MAX_PAYLOAD_BYTES, SegmentKey};
-use oast_model::ids::{RunId, TaskId};
-use oast_model::task::Task;
+use oast_model::ids::{ExecutionId, RolloutId, RunId, TaskId};
+use oast_model::names::FleetName;
+use oast_model::task::{Task, TaskOwner, command_log_folder};
 use oast_proto::v1;
 use tonic::Status;
 
 use super::auth::ApiCaller;
-use super::runs::{optional_name, parse};
+use super::runs::parse;
 use super::{ApiService, ResponseStream, status};
 
 /// Maximum bytes read from one segment at a time.
@@ -37,6 +38,19 @@ const NO_STEP: u16 = u16::MAX;
 
 type CursorKey = (TaskId, u64);
 
+/// The log segments of a source, each with its folder in the store.
+type SegmentFolders = BTreeMap<CursorKey, String>;
+
+/// Whose log is read.
+pub(super) enum LogSource {
+    /// A run with its rollouts, or only one of their tasks.
+    Run(RunId, Option<TaskId>),
+    /// The hooks of a rollout.
+    Hooks(RolloutId),
+    /// One execution of a fleet.
+    Execution(FleetName, ExecutionId),
+}
+
 struct SegmentCursor {
     reader: LogReader,
     offset: u64,
@@ -52,19 +66,19 @@ struct LogBatch {
 }
 
 impl ApiService {
-    /// Streams the lines of a run's logs.
+    /// Streams the lines of a log that the caller may read.
     pub(super) fn tail(
         &self,
         caller: &ApiCaller,
-        run: RunId,
-        asked: v1::TailLogsRequest,
+        source: LogSource,
+        positions: &[v1::LogPosition],
+        follow: bool,
     ) -> Result<ResponseStream<v1::LogLines>, Status> {
-        let only = optional_name::<TaskId>("task", &asked.task)?;
-        if asked.after.len() > POSITIONS_MAX {
+        if positions.len() > POSITIONS_MAX {
             return Err(status::invalid("after", "too many positions"));
         }
         let mut after = BTreeMap::new();
-        for position in &asked.after {
+        for position in positions {
             let task = parse::<TaskId>("after", &position.task)?;
             after.insert((task, position.token), position.offset);
         }
@@ -77,11 +91,11 @@ impl ApiService {
                 loop {
                     // Read the state first, so that everything written before the run ended is
                     // found.
-                    let (attempts, over) = api.attempts(run, only)?;
-                    for key in attempts {
+                    let (attempts, over) = api.attempts(&source)?;
+                    for (key, folder) in attempts {
                         if let Entry::Vacant(place) = segments.entry(key) {
                             let offset = after.get(&key).copied().unwrap_or(0);
-                            place.insert(api.segment(run, key, offset)?);
+                            place.insert(api.segment(folder, key, offset)?);
                         }
                     }
                     let read = api.on_store("read-logs", move || {
@@ -100,7 +114,7 @@ impl ApiService {
                     if sent || more {
                         continue;
                     }
-                    if !asked.follow {
+                    if !follow {
                         return Ok(());
                     }
                     if over {
@@ -117,42 +131,66 @@ impl ApiService {
         )
     }
 
-    /// Attempts of the run's tasks, those of its rollouts included, and whether the run ended.
-    fn attempts(
-        &self,
-        id: RunId,
-        only: Option<TaskId>,
-    ) -> Result<(BTreeSet<CursorKey>, bool), Status> {
+    /// The attempts of a source, and whether it has ended.
+    fn attempts(&self, source: &LogSource) -> Result<(SegmentFolders, bool), Status> {
         let view = self.farm.view();
-        let record = self.find_run(&view, id)?;
-        let record = record.ok_or_else(|| status::not_found("run", id))?;
-        let mut keys = BTreeSet::new();
-        let mut add = |tasks: &[Task]| {
-            for task in tasks
-                .iter()
-                .filter(|task| only.is_none_or(|id| task.id == id))
-            {
-                let tokens = task.attempts.iter();
-                keys.extend(tokens.map(|attempt| (task.id, attempt.token.as_u64())));
+        let mut found = SegmentFolders::new();
+        let mut add = |task: &Task, folder: String| {
+            for attempt in &task.attempts {
+                found.insert((task.id, attempt.token.as_u64()), folder.clone());
             }
         };
-        add(&record.tasks);
-        for rollout in &record.run.rollouts {
-            if let Some(rollout) = self.find_rollout(&view, *rollout)? {
-                add(&rollout.tasks);
+        let folder_of = |run: Option<RunId>, execution: ExecutionId| {
+            run.map_or_else(|| command_log_folder(execution), |run| run.to_string())
+        };
+        let has_ended = match source {
+            LogSource::Run(id, only) => {
+                let record = self.find_run(&view, *id)?;
+                let mut record = record.ok_or_else(|| status::not_found("run", id))?;
+                for rollout in &record.run.rollouts {
+                    if let Some(rollout) = self.find_rollout(&view, *rollout)? {
+                        record.tasks.extend(rollout.tasks);
+                    }
+                }
+                let tasks = record.tasks.iter();
+                for task in tasks.filter(|task| only.is_none_or(|id| task.id == id)) {
+                    add(task, id.to_string());
+                }
+                record.run.ended()
             }
-        }
-        Ok((keys, record.run.ended()))
+            LogSource::Hooks(id) => {
+                let record = self.find_rollout(&view, *id)?;
+                let record = record.ok_or_else(|| status::not_found("rollout", id))?;
+                let tasks = record.tasks.iter();
+                for task in tasks.filter(|task| matches!(task.owner, TaskOwner::Command(_))) {
+                    add(
+                        task,
+                        folder_of(record.rollout.run, ExecutionId(task.id.seq)),
+                    );
+                }
+                record.rollout.ended_at.is_some()
+            }
+            LogSource::Execution(fleet, id) => {
+                let fleet = view.fleets().get(fleet);
+                let execution = fleet.and_then(|fleet| fleet.commands.get(*id));
+                let execution = execution.ok_or_else(|| status::not_found("execution", id))?;
+                for (task, token) in view.log_segments(execution) {
+                    found.insert((task, token.as_u64()), folder_of(execution.run(), *id));
+                }
+                execution.ended.is_some()
+            }
+        };
+        Ok((found, has_ended))
     }
 
     fn segment(
         &self,
-        run: RunId,
+        folder: String,
         (task, token): CursorKey,
         offset: u64,
     ) -> Result<SegmentCursor, Status> {
         let key = SegmentKey {
-            run: run.to_string(),
+            run: folder,
             task: task.to_string(),
             attempt: token,
         };

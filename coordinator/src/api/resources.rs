@@ -445,8 +445,18 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
         .chain(lenient)
         .chain(open)
         .chain(missing)
+        .chain(command_note(view, wanted))
         .chain(source_notes(view, wanted))
         .collect()
+}
+
+/// Names a hook or job that the fleet's current version cannot run. A later version may have it.
+fn command_note(view: &Ledger, wanted: &resource::FleetSpec) -> Option<String> {
+    let fleet = view.fleets().get(&wanted.name)?;
+    let problem = view.missing_command(wanted, &fleet.target.as_ref()?.version)?;
+    Some(format!(
+        "{problem}. The fleet accepts no new version without that command."
+    ))
 }
 
 /// Explains the default of `sources.repositories`, and names listed Repositories that do not exist.

@@ -32,7 +32,7 @@ impl ApiService {
         let id = request_id(&asked.request_id)?;
         let rollout = parse("rollout", &asked.rollout)?;
         let Some(what) = RolloutControl::read(&asked.what) else {
-            let known = "one of pause, resume, promote, promote_all, approve";
+            let known = "one of pause, resume, promote, promote_all, approve, skip_hook";
             return Err(status::invalid("what", known));
         };
         let reason = reason(asked.reason)?;
@@ -153,6 +153,7 @@ impl ApiService {
             let message = format!("this rollout could not come to its end: {why}");
             status::error(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
+        let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
         let wrong = check(&plan, &preview, &seen);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
@@ -182,6 +183,8 @@ impl ApiService {
             PolicyVerdict::Refuse(objection) => objection.to_string(),
         });
         let problem = problem.filter(|said| !said.is_empty());
+        let problem =
+            problem.or_else(|| Some(view.check_commands(fleet, &request).err()?.to_string()));
         let problem = problem.unwrap_or_else(short);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
         let findings = seen.findings.iter().map(ToString::to_string);
@@ -268,6 +271,7 @@ pub(super) fn plan_to_proto(
         from_revision: plan.from.as_ref().map_or(0, |from| from.revision.0),
         to_revision: plan.to.revision.0,
         settings: Vec::new(),
+        hooks: super::convert::hooks(&plan.hooks),
         from: plan
             .from
             .map(|from| from.version.to_string())

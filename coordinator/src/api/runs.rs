@@ -16,6 +16,7 @@ use tonic::{Code, Response, Status, Streaming};
 use super::auth::{ApiCaller, CallTarget, caller};
 use super::convert::SchedulerContext;
 use super::filter::RunFilter;
+use super::logs::LogSource;
 use super::page::PageRequest;
 use super::{ApiService, ResponseStream, convert, page, status};
 use crate::archive::{ArchiveQuery, RunSummary};
@@ -246,7 +247,8 @@ impl Runs for ApiService {
         let asked = request.into_inner();
         let id: RunId = parse("run", &asked.run)?;
         self.run_record(id, &caller).await?;
-        let tail = self.tail(&caller, id, asked)?;
+        let source = LogSource::Run(id, optional_name("task", &asked.task)?);
+        let tail = self.tail(&caller, source, &asked.after, asked.follow)?;
         Ok(Response::new(tail))
     }
 

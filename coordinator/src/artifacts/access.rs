@@ -3,9 +3,9 @@
 use oast_artifacts::SegmentKey;
 use oast_model::artifact::ArtifactRef;
 use oast_model::feature::Feature;
-use oast_model::ids::{LeaseToken, RunId, TaskId};
+use oast_model::ids::{ExecutionId, LeaseToken, RunId, TaskId};
 use oast_model::ledger::{Ledger, RunRecord};
-use oast_model::task::Task;
+use oast_model::task::{Task, command_log_folder};
 use oast_model::time::Timestamp;
 use oast_proto::worker::v1::AppendLogRequest;
 use oast_tls::CertificateName;
@@ -109,15 +109,19 @@ pub(super) fn owns_log(
                 attempt.token.as_u64() == log.attempt && attempt.worker.as_str() == worker.name()
             })
     };
+    let task_id = log.task.parse::<TaskId>().ok();
+    let open = task_id.and_then(|id| view.tasks().get(&id));
     let Ok(id) = log.run.parse() else {
-        // Batches without a run. A finished repair leaves no record to check.
-        let task = log
-            .task
-            .parse()
-            .ok()
-            .and_then(|id: TaskId| view.tasks().get(&id));
-        return Ok(log.run.starts_with("repair-") && task.is_none_or(is_own));
+        // Batches and commands without a run. A finished task leaves no record to check.
+        let is_of_command = |id: TaskId| log.run == command_log_folder(ExecutionId(id.seq));
+        let is_known = log.run.starts_with("repair-") || task_id.is_some_and(is_of_command);
+        return Ok(is_known && open.is_none_or(is_own));
     };
+    // A hook can outlive its rollout.
+    let hook = open.filter(|task| is_own(task));
+    if let Some((_, execution)) = hook.and_then(|task| view.execution_of(task)) {
+        return Ok(execution.run() == Some(id));
+    }
     let Some(record) = find_run(view, archive, id)? else {
         return Ok(false);
     };

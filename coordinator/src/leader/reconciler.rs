@@ -17,6 +17,7 @@
 mod cron;
 mod expiry;
 mod freshness;
+mod jobs;
 mod pools;
 mod scaling;
 mod turn;
@@ -57,6 +58,8 @@ pub enum ProposalKey {
     Fleet(FleetName),
     /// A due cron schedule.
     Cron(TeamName, PipelineName),
+    /// A fleet's job that is due.
+    Job(FleetName, String),
     /// A resize of a worker scale set.
     Pool(FleetName, SetName),
     /// The expiry of an image's versions.
@@ -157,6 +160,7 @@ pub struct LeaderReconciler {
     /// Since when each fleet's instances have been unhealthy.
     unhealthy: BTreeMap<FleetName, UnhealthyInstances>,
     calendars: CronTriggers,
+    jobs: jobs::JobTimes,
     /// Proposals that are in flight, or that were rejected and back off until the given time.
     pending: BTreeMap<ProposalKey, Option<Duration>>,
     /// The pending proposals that are grants. Their slots count as held.
@@ -185,6 +189,7 @@ impl LeaderReconciler {
             outages: BTreeMap::new(),
             unhealthy: BTreeMap::new(),
             calendars: CronTriggers::default(),
+            jobs: jobs::JobTimes::new(),
             pending: BTreeMap::new(),
             overlay: PendingGrants::default(),
             vacant: VecDeque::new(),

@@ -31,6 +31,7 @@ pub(super) enum PageAction {
     AbortRollout,
     Pause,
     Resume,
+    SkipHook,
     Promote,
     Approve,
     RollBack,
@@ -40,12 +41,13 @@ pub(super) enum PageAction {
     Thaw,
 }
 
-pub(super) const ACTS: [PageAction; 12] = [
+pub(super) const ACTS: [PageAction; 13] = [
     PageAction::CancelRun,
     PageAction::RetryRun,
     PageAction::AbortRollout,
     PageAction::Pause,
     PageAction::Resume,
+    PageAction::SkipHook,
     PageAction::Promote,
     PageAction::Approve,
     PageAction::RollBack,
@@ -63,6 +65,7 @@ impl PageAction {
             PageAction::AbortRollout => "abort-rollout",
             PageAction::Pause => "pause",
             PageAction::Resume => "resume",
+            PageAction::SkipHook => "skip_hook",
             PageAction::Promote => "promote",
             PageAction::Approve => "approve",
             PageAction::RollBack => "roll-back",
@@ -80,6 +83,7 @@ impl PageAction {
             PageAction::AbortRollout => "Abort",
             PageAction::Pause => "Pause",
             PageAction::Resume => "Resume",
+            PageAction::SkipHook => "Skip the hook",
             PageAction::Promote | PageAction::PromoteVersion => "Promote",
             PageAction::Approve => "Approve",
             PageAction::RollBack => "Roll back",
@@ -98,7 +102,10 @@ impl PageAction {
             }
             PageAction::AbortRollout => "Rolls the fleet back to the previous version.",
             PageAction::Pause => "No new batch starts until the rollout is resumed.",
-            PageAction::Resume => "Continues the rollout. A batch that failed is tried again.",
+            PageAction::Resume => {
+                "Continues the rollout. A batch or hook that failed is tried again."
+            }
+            PageAction::SkipHook => "Continues the rollout as if its hook had succeeded.",
             PageAction::Promote => "Skips the remaining soak time and continues.",
             PageAction::Approve => "Your approval is recorded under your name.",
             PageAction::RollBack => "Rolls every instance back to an earlier version.",
@@ -295,7 +302,11 @@ async fn perform_action(
                 .into_inner();
             format!("/rollouts/{}", rollout.id)
         }
-        PageAction::Pause | PageAction::Resume | PageAction::Promote | PageAction::Approve => {
+        PageAction::Pause
+        | PageAction::Resume
+        | PageAction::SkipHook
+        | PageAction::Promote
+        | PageAction::Approve => {
             let asked = v1::SteerRolloutRequest {
                 request_id,
                 rollout: sent.on,

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::actions::{PageAction, button, promote_version, roll_back};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{diagnosis, log_links, rollout, words};
+use super::{commands, diagnosis, log_links, rollout, words};
 use crate::api::ApiService;
 
 /// Up to this many instances are drawn as large, labelled squares. Larger fleets get small ones.
@@ -89,6 +89,11 @@ pub(super) async fn load(
     let content = page(&fleet, &rollouts.rollouts, &acts)
         .with_after("instances", "usage", usage)
         .with_after("usage", "failures", failures);
+    let asked = v1::ListCommandsRequest {
+        fleet: name.to_owned(),
+    };
+    let executions = api.list_commands(visitor.api_request(asked)).await?;
+    let content = content.with("commands", commands::history(executions.get_ref()));
     Ok(match log_links::options(api, &fleet) {
         Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),
         None => content,

@@ -5,6 +5,9 @@
 //! GET /runs/<id>/log?lines            one JSON object per message, streamed until the run ends
 //! GET /runs/<id>/log?lines&after=P    the same, resuming at the last object's positions `P`
 //! ```
+//!
+//! `/rollouts/<id>/log` has the log of a rollout's hooks, and `/commands/<id>/log` that of one
+//! execution.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -15,7 +18,9 @@ use axum::extract::{Path, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
+use oast_model::ids::{ExecutionId, RolloutId};
 use oast_proto::v1;
+use oast_proto::v1::fleets_server::Fleets;
 use oast_proto::v1::runs_server::Runs;
 use serde::{Deserialize, Serialize};
 use tokio_stream::StreamExt as _;
@@ -24,7 +29,7 @@ use tonic::{Code, Status};
 use super::page::failed;
 use super::visitor::PageVisitor;
 use super::{ansi, words};
-use crate::api::ApiService;
+use crate::api::{ApiService, ResponseStream};
 
 /// Lines of the log in the page itself, for readers without the script.
 const LINES: usize = 200;
@@ -57,14 +62,8 @@ pub(super) async fn log(
         let wrong = Status::new(Code::InvalidArgument, "`after` is no position of a log");
         return failed(&api, &visitor, &wrong);
     };
-    let asked = v1::TailLogsRequest {
-        run: id,
-        follow: lines,
-        after,
-        ..v1::TailLogsRequest::default()
-    };
-    let stream = match api.tail_logs(visitor.api_request(asked)).await {
-        Ok(stream) => stream.into_inner(),
+    let stream = match tail(&api, &visitor, id, lines, after).await {
+        Ok(stream) => stream,
         Err(status) => return failed(&api, &visitor, &status),
     };
     let mut at = LogPositions::default();
@@ -79,6 +78,46 @@ pub(super) async fn log(
     };
     let about = [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store")];
     (about, Body::from_stream(text)).into_response()
+}
+
+/// The folder of the pages of a run, rollout or execution.
+fn section_of(id: &str) -> &'static str {
+    match (id.parse::<RolloutId>(), id.parse::<ExecutionId>()) {
+        (Ok(_), _) => "rollouts",
+        (_, Ok(_)) => "commands",
+        _ => "runs",
+    }
+}
+
+/// The path of the log of a run, rollout or execution.
+pub(super) fn address(id: &str) -> String {
+    format!("/{}/{id}/log", section_of(id))
+}
+
+async fn tail(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    id: String,
+    follow: bool,
+    after: Vec<v1::LogPosition>,
+) -> Result<ResponseStream<v1::LogLines>, Status> {
+    let lines = if section_of(&id) == "runs" {
+        let asked = v1::TailLogsRequest {
+            run: id,
+            task: String::new(),
+            follow,
+            after,
+        };
+        api.tail_logs(visitor.api_request(asked)).await?
+    } else {
+        let asked = v1::TailCommandLogRequest {
+            of: id,
+            follow,
+            after,
+        };
+        api.tail_command_log(visitor.api_request(asked)).await?
+    };
+    Ok(lines.into_inner())
 }
 
 /// The read position in each of the run's logs.
@@ -150,15 +189,8 @@ fn render(found: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
 /// long.
 type LogExcerpt = Result<(VecDeque<v1::LogLine>, bool), Status>;
 
-pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, run: &str) -> LogExcerpt {
-    let asked = v1::TailLogsRequest {
-        run: run.to_owned(),
-        ..v1::TailLogsRequest::default()
-    };
-    let mut stream = api
-        .tail_logs(visitor.api_request(asked))
-        .await?
-        .into_inner();
+pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, id: &str) -> LogExcerpt {
+    let mut stream = tail(api, visitor, id.to_owned(), false, Vec::new()).await?;
     let (mut last, mut read) = (VecDeque::new(), 0);
     while let Some(found) = stream.next().await {
         for line in found?.lines {
@@ -175,8 +207,8 @@ pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, run: &st
     Ok((last, false))
 }
 
-/// The log section of a run's page. It works without the script, which takes it over if available.
-pub(super) fn part(run: &str, lines: &LogExcerpt) -> Markup {
+/// The log section of a page. It works without the script, which takes it over if available.
+pub(super) fn part(id: &str, lines: &LogExcerpt) -> Markup {
     html! {
         div.tools {
             h2 { "Log" }
@@ -188,9 +220,9 @@ pub(super) fn part(run: &str, lines: &LogExcerpt) -> Markup {
                 button id="next" title="next match (n)" aria-label="Next match" { "↓" }
                 label { input id="follow" type="checkbox" checked; " follow" }
             }
-            a href={ "/runs/" (run) "/log" } { "as text" }
+            a href=(address(id)) { "as text" }
         }
-        div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ "/runs/" (run) "/log?lines" } {
+        div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ (address(id)) "?lines" } {
             @match lines {
                 Ok((lines, _)) if lines.is_empty() => { p.empty { "No line yet." } }
                 Ok((lines, more)) => {

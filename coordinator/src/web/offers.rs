@@ -46,13 +46,15 @@ fn command_of(
             reason,
             errored: false,
         },
-        PageAction::Pause | PageAction::Resume | PageAction::Promote | PageAction::Approve => {
-            Command::SteerRollout {
-                rollout: on.parse().ok()?,
-                what: RolloutControl::read(action.name())?,
-                reason,
-            }
-        }
+        PageAction::Pause
+        | PageAction::Resume
+        | PageAction::SkipHook
+        | PageAction::Promote
+        | PageAction::Approve => Command::SteerRollout {
+            rollout: on.parse().ok()?,
+            what: RolloutControl::read(action.name())?,
+            reason,
+        },
         PageAction::Freeze | PageAction::Thaw => Command::Freeze {
             fleet: Some(on.parse().ok()?),
             reason: (action == PageAction::Freeze).then_some(reason),

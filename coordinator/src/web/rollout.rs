@@ -10,7 +10,7 @@ use tonic::Status;
 use super::actions::{PageAction, button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{diagnosis, fleet, log_links, runs, session, words};
+use super::{commands, diagnosis, fleet, log, log_links, runs, session, words};
 use crate::api::ApiService;
 
 /// Phases of a rollout that has not ended.
@@ -82,6 +82,7 @@ pub(super) async fn load(
     api: &ApiService,
     visitor: &PageVisitor,
     id: &str,
+    whole: bool,
 ) -> Result<PageContent, Status> {
     let asked = v1::GetRolloutRequest {
         rollout: id.to_owned(),
@@ -101,7 +102,11 @@ pub(super) async fn load(
         .as_ref()
         .and_then(|fleet| log_links::options(api, fleet));
     let evidence = diagnosis::of_rollouts(api, visitor, std::slice::from_ref(&rollout)).await;
-    let content = page(&rollout, fleet, &acts).with_after("about", "evidence", evidence);
+    let mut content = page(&rollout, fleet, &acts).with_after("about", "evidence", evidence);
+    if whole && !rollout.hooks.is_empty() {
+        let lines = log::last_lines(api, visitor, &rollout.id).await;
+        content = content.with_still("log", log::part(&rollout.id, &lines));
+    }
     let now_ms = api.farm.clock().wall().as_millis();
     Ok(match logs {
         Some(logs) => content.with("logs", log_links::of_rollout(&logs, &rollout, now_ms)),
@@ -139,6 +144,7 @@ fn available_actions(rollout: &v1::Rollout) -> Vec<PageAction> {
         (waits, PageAction::Approve),
         (soaks, PageAction::Promote),
         (paused, PageAction::Resume),
+        (paused && !rollout.hooks.is_empty(), PageAction::SkipHook),
         (
             !paused && rollout.phase != "rolling_back",
             PageAction::Pause,
@@ -155,6 +161,7 @@ fn page(rollout: &v1::Rollout, fleet: Option<v1::Fleet>, acts: &Markup) -> PageC
     let title = format!("{mark} {} to {}", rollout.fleet, rollout.new_release());
     let page = PageContent::new(title, "/rollouts")
         .with("about", about(rollout, acts))
+        .with("hooks", commands::hooks(rollout))
         .with("batches", batches(rollout));
     match fleet {
         // The fleet's instances may have changed many times since.

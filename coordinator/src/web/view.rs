@@ -131,7 +131,7 @@ impl PageView {
             PageView::Runs(asked) => runs::load(api, visitor, asked).await,
             PageView::Run(id) => run::load(api, visitor, id, whole).await,
             PageView::Rollouts(asked) => rollout::load_all(api, visitor, asked).await,
-            PageView::Rollout(id) => rollout::load(api, visitor, id).await,
+            PageView::Rollout(id) => rollout::load(api, visitor, id, whole).await,
             PageView::Fleets => fleet::load_all(api, visitor).await,
             PageView::Fleet(name) => fleet::load(api, visitor, name).await,
             PageView::Instance(fleet, name) => instance::load(api, visitor, fleet, name).await,

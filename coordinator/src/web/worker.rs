@@ -39,6 +39,7 @@ fn owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
             TaskOwner::Run(run) => format!("/runs/{run}"),
             TaskOwner::Rollout(rollout) => format!("/rollouts/{rollout}"),
             TaskOwner::Fleet(fleet) => format!("/fleets/{fleet}"),
+            TaskOwner::Command(fleet) => format!("/fleets/{fleet}#commands"),
             TaskOwner::DeletedVersion(_) => "/images".to_owned(),
         };
         Some((id.clone(), page))

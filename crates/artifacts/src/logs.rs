@@ -197,6 +197,18 @@ impl ArtifactStore {
             .collect())
     }
 
+    /// The runs and other owners that have logs.
+    pub fn log_folders(&self) -> Result<Vec<String>, LogSegmentError> {
+        let folder = self.root().join(LOGS);
+        let entries = match fs::read_dir(&folder) {
+            Ok(entries) => entries,
+            Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(err) => return Err(StoreError::io("list", folder, err).into()),
+        };
+        let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+        Ok(names.collect())
+    }
+
     /// Removes all logs of a run.
     pub fn remove_logs(&self, run: &str) -> Result<(), LogSegmentError> {
         check_part(run)?;

@@ -229,5 +229,7 @@ features! {
         AppServices = "app-services",
         /// A local fleet has outbound connections and a memory limit.
         LocalOptions = "local-options",
+        /// Fleets run hooks, jobs and manual commands in temporary instances.
+        FleetCommands = "fleet-commands",
     }
 }

@@ -26,14 +26,17 @@ mod dispatch;
 mod drained;
 mod dry_run;
 mod evidence;
+mod execution;
 mod expiry;
 mod fault;
 mod fleet_secrets;
 mod history;
+mod hook;
 mod image;
 mod index;
 mod input_version;
 mod instance_access;
+mod job;
 mod join;
 mod keyring;
 mod lease;
@@ -91,10 +94,12 @@ pub use command::{
     SubmitRun,
 };
 pub use dependency::FailedPush;
+pub use execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
 pub use expiry::{EXPIRE_MAX, KeepReason, KeepRule, RunningVersions};
 pub use fault::BatchFault;
 pub use fleet_secrets::FleetSecret;
 pub use history::{PRUNE_MAX, PrunedRecord, ROLLOUT, RUN, TeamHistory};
+pub use hook::{HookStart, HookState, HookTime, RolloutHook, RolloutHooks};
 pub(crate) use image::baking_worker;
 pub use image::{BranchSource, ImageRecord, ImageVersion, VersionPublication, VersionSource};
 pub use index::{
@@ -103,6 +108,7 @@ pub use index::{
 };
 pub use input_version::RecordedPush;
 pub use instance_access::{InstanceAuthority, TicketPurpose};
+pub use job::JobState;
 pub use join::{
     JOIN_CHAIN_MAX, JOIN_MEMORY, JOIN_TOKENS_MAX, JOIN_TTL_MAX, JoinReceipt, JoinToken, JoinWorker,
 };
@@ -486,7 +492,9 @@ impl Ledger {
             .and_then(|id| self.rollouts.get(&id))
             .and_then(Rollout::open_batch)
             .map(|batch| batch.task);
-        batch.into_iter().chain(fleet.repairs.clone()).collect()
+        let commands = fleet.commands.open().filter_map(CommandExecution::task);
+        let tasks = batch.into_iter().chain(fleet.repairs.clone());
+        tasks.chain(commands).collect()
     }
 
     /// Rebuilds derived data after the last [`Ledger::load`].
@@ -779,6 +787,7 @@ impl Ledger {
             .batches
             .iter()
             .filter_map(|batch| self.tasks.get(&batch.task).cloned())
+            .chain(self.hook_tasks(&rollout))
             .collect();
         Some(RolloutRecord { rollout, tasks })
     }

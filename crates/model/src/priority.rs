@@ -48,6 +48,8 @@ impl PriorityBand {
             TaskOwner::Fleet(_) => PriorityBand::Repair,
             TaskOwner::Rollout(_) if task.priority >= ROLLBACK_PRIORITY => PriorityBand::Repair,
             TaskOwner::Rollout(_) => PriorityBand::Rollout,
+            TaskOwner::Command(_) if task.priority >= BATCH_PRIORITY => PriorityBand::Rollout,
+            TaskOwner::Command(_) => PriorityBand::Normal,
             TaskOwner::Run(_) if task.priority >= Priority::Interactive.number() => {
                 PriorityBand::Interactive
             }

@@ -10,6 +10,7 @@
 
 mod azure;
 pub mod check;
+mod commands;
 pub mod definition;
 pub mod diff;
 pub mod file;
@@ -25,6 +26,7 @@ mod team;
 
 pub use azure::*;
 pub use check::parse;
+pub use commands::{FleetHook, FleetHooks, FleetJob, HookCondition};
 pub use definition::*;
 pub use diff::{FieldChange, diff};
 pub use fleet::*;

@@ -14,6 +14,7 @@ mod analysis;
 mod check;
 mod compare;
 mod forecast;
+mod hooks;
 mod log_errors;
 mod plan;
 mod quota;

@@ -3,6 +3,7 @@
 //! The ledger stores a [`Task`] with its attempts. A worker receives a self-contained
 //! [`TaskAssignment`] and responds with [`TaskReport`]s under the lease's token.
 
+mod command;
 mod kind;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,10 @@ use crate::release::{ReleaseRef, SettingsRevision};
 use crate::shared::SharedValue;
 use crate::time::Timestamp;
 use crate::trace::TraceSpan;
+pub use command::{
+    CommandEnd, CommandOrder, CommandStage, CommandTask, FailedExit, InstanceCommand,
+    command_log_folder,
+};
 pub use kind::{
     KINDS, KindPolicy, LeaseClass, SecretAccess, TaskKind, TaskLocality, WorkKind, WorkOrder,
     WorkOutput,
@@ -147,6 +152,8 @@ pub enum TaskOwner {
     Fleet(FleetName),
     /// A deleted version whose copies are still in a gallery. Since cluster version 4.
     DeletedVersion(VersionRef),
+    /// An execution of this fleet. Since [`crate::feature::Feature::FleetCommands`].
+    Command(FleetName),
 }
 
 /// Identifies the gallery copies of a deleted version.

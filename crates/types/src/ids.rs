@@ -155,6 +155,10 @@ sequence_id!(
     /// One move of a fleet from a version to another.
     RolloutId, "ro", "rollout id"
 );
+sequence_id!(
+    /// One execution of a hook, a job or a user's command.
+    ExecutionId, "cmd", "execution id"
+);
 
 /// The fencing token of one attempt: the sequence of its grant. Every report carries it.
 pub type LeaseToken = Seq;

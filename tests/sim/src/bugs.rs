@@ -71,6 +71,8 @@ pub enum Bug {
     ExpiredRevertTarget,
     /// A worker reports a full replica that it has only started.
     UnfinishedReplica,
+    /// An attempt that finds a command's instance gone creates another one.
+    RepeatedCommand,
 }
 
 /// All planted bugs.
@@ -104,6 +106,7 @@ pub const ALL: [Bug; 29] = [
     Bug::RemovedGate,
     Bug::ExpiredRevertTarget,
     Bug::UnfinishedReplica,
+    Bug::RepeatedCommand,
 ];
 
 impl Bug {
@@ -139,6 +142,7 @@ impl Bug {
             Bug::RemovedGate => "removed-gate",
             Bug::ExpiredRevertTarget => "expired-revert-target",
             Bug::UnfinishedReplica => "unfinished-replica",
+            Bug::RepeatedCommand => "repeated-command",
         }
     }
 
@@ -155,6 +159,7 @@ impl Bug {
             Bug::CalendarOutlivesFile => plan.starts_current(),
             Bug::ExpiredRevertTarget => plan.expires() && plan.starts_current(),
             Bug::UnfinishedReplica => plan.is_on_azure(),
+            Bug::RepeatedCommand => plan.runs_commands(),
             Bug::TeamlessFleets => plan.shares_names,
             Bug::ApplyResetsSize => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,

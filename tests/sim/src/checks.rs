@@ -3,6 +3,7 @@
 //! A checker observes events and reports any violation.
 
 pub mod boundary;
+pub mod commands;
 pub mod digests;
 pub mod effects;
 pub mod expiry;
@@ -31,6 +32,8 @@ pub type Wrong = Option<String>;
 pub struct Checks {
     /// No secret crosses to another team.
     pub boundary: boundary::Boundary,
+    /// A command starts at most once.
+    pub commands: commands::Commands,
     /// One leader per term.
     pub leaders: leaders::Leaders,
     /// One vote per member and term.
@@ -96,6 +99,7 @@ pub fn detail(request: &CommandRequest, applied: &AppliedCommand) -> String {
         Command::SubmitRun(submit) => submit.cause.clone(),
         Command::StartRun { submit, worker, .. } => format!("{} to {worker}", submit.cause),
         Command::ScaleFleet(order) => format!("{} {:?}", order.fleet, order.sets),
+        Command::StartCommand { fleet, start } => format!("{fleet} {start:?}"),
         Command::CancelRun { run, .. } => run.to_string(),
         Command::RevokeLayer { layer, .. } => layer.short(),
         _ => String::new(),

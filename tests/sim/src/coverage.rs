@@ -75,6 +75,9 @@ pub const FAULTS: &[&str] = &[
     "rollout scaled out",
     "batch from a fast copy",
     "unhealthy instance replaced",
+    "command's outcome unknown",
+    "worker killed during a command",
+    "leader killed during a command",
     "request repeated",
     "request outcome unknown",
 ];
@@ -182,6 +185,11 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("RestartFleet", "wrong state"),
     ("RestartFleet", "not found"),
     ("RestartFleet", "denied"),
+    ("StartCommand", "task"),
+    ("StartCommand", "wrong state"),
+    ("StartCommand", "denied"),
+    ("CancelCommand", "done"),
+    ("CancelCommand", "unchanged"),
     ("MoveChannel", "moved to"),
     ("MoveChannel", "not found"),
     ("MoveChannel", "denied"),
@@ -266,6 +274,8 @@ const COMMANDS: &[&str] = &[
     "ApplyHeld",
     "DeleteFleetSecret",
     "ScaleFleet",
+    "StartCommand",
+    "CancelCommand",
 ];
 
 /// The name of a kind of command.

@@ -118,6 +118,11 @@ impl Plan {
         self.seed.is_multiple_of(2)
     }
 
+    /// Whether the fleets have hooks and a job.
+    pub fn runs_commands(&self) -> bool {
+        self.starts_current() && Rng::new(self.seed).fork("commands").chance(500)
+    }
+
     /// Whether the fleets are on Azure, where they roll out from fast copies.
     pub fn is_on_azure(&self) -> bool {
         self.starts_current() && Rng::new(self.seed).fork("azure").chance(400)

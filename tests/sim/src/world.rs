@@ -3,6 +3,7 @@
 //! The submodules handle the events. They are the only code that acts on the whole [`World`].
 
 mod client;
+mod commands;
 mod drive;
 mod ending;
 mod fault;
@@ -62,6 +63,7 @@ pub struct World {
     pub streams: BTreeMap<StreamId, Stream>,
     pub workers: Vec<Worker>,
     pub cloud: Cloud,
+    pub temporary: commands::TemporaryInstances,
     pub clients: Vec<Client>,
     /// Git remotes, by repository number.
     pub remotes: BTreeMap<u64, Remote>,
@@ -134,6 +136,7 @@ impl World {
             streams: BTreeMap::new(),
             workers,
             cloud: Cloud::new(root.fork("cloud")),
+            temporary: BTreeMap::new(),
             clients,
             remotes: BTreeMap::new(),
             operator: Operator::new(root.fork("operator")),

@@ -11,9 +11,10 @@ use futures_util::stream::BoxStream;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_guest_protocol::{
     GuestExec, GuestExecInput, GuestExit, GuestKeyPair, GuestLogLine, GuestMode, GuestRefusal,
-    GuestRefusalKind, GuestRelease, GuestReply, GuestRequest, GuestRight, GuestService,
-    GuestServiceState, GuestStatus, GuestStream, GuestTicket, InstanceIdentity, InstanceProof,
-    ProcessEnd, SessionBinding, WireBytes, WorkerHello, frame, tls,
+    GuestRefusalKind, GuestRelease, GuestReply, GuestRequest, GuestRight, GuestRun,
+    GuestRunOutcome, GuestService, GuestServiceState, GuestStatus, GuestStream, GuestTicket,
+    InstanceIdentity, InstanceProof, ProcessEnd, SessionBinding, WireBytes, WorkerHello, frame,
+    tls,
 };
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -73,6 +74,7 @@ pub(crate) struct FakeDaemon {
     journal: Arc<Mutex<Vec<String>>>,
     pub(crate) status: watch::Sender<GuestStatus>,
     pub(crate) release: Mutex<Option<GuestRelease>>,
+    has_run: AtomicBool,
 }
 
 impl FakeDaemon {
@@ -130,6 +132,32 @@ impl FakeDaemon {
         *self.release.lock().unwrap() = Some(release);
     }
 
+    /// A command that fails. A connection that reads from the start ends in the middle of a line.
+    fn run(&self, run: &GuestRun) -> Vec<GuestReply> {
+        const OUTPUT: &[u8] = b"begin\r\nError: no table\nbye";
+        if self.release.lock().unwrap().is_none() {
+            let (kind, message) = (GuestRefusalKind::NoRelease, String::new());
+            return vec![GuestReply::Refused(GuestRefusal { kind, message })];
+        }
+        let attached = self.has_run.swap(true, Ordering::SeqCst);
+        if !attached {
+            self.note(&format!("start {}", run.operation));
+        }
+        let output = |data: &[u8]| GuestReply::Output {
+            stream: GuestStream::Stdout,
+            data: WireBytes(data.to_vec()),
+        };
+        let mut replies = vec![GuestReply::Started { attached }];
+        match usize::try_from(run.offset).unwrap() {
+            0 => replies.push(output(&OUTPUT[..10])),
+            offset => {
+                let end = GuestRunOutcome::Ended(ProcessEnd::Code(3));
+                replies.extend([output(&OUTPUT[offset..]), GuestReply::Finished(end)]);
+            }
+        }
+        replies
+    }
+
     async fn serve(self: Arc<Self>, socket: DuplexStream) -> io::Result<()> {
         let acceptor = TlsAcceptor::from(tls::server_config(&self.key));
         let mut stream = acceptor.accept(socket).await?;
@@ -159,6 +187,12 @@ impl FakeDaemon {
             GuestRequest::Logs(_) => return send_log(&mut stream).await,
             GuestRequest::Exec(command) => return echo(&mut stream, command).await,
             GuestRequest::Install { release, mode } => self.install(*release, mode),
+            GuestRequest::Run(run) => {
+                for reply in self.run(&run) {
+                    write(&mut stream, reply).await?;
+                }
+                return Ok(());
+            }
             GuestRequest::SetMode { mode } if mode != self.status.borrow().mode => {
                 self.note(&format!("{mode:?}"));
                 self.set_mode(mode);
@@ -254,6 +288,7 @@ impl CloudWithDaemons {
                 journal: self.journal.clone(),
                 status: watch::Sender::new(GuestStatus::default()),
                 release: Mutex::default(),
+                has_run: AtomicBool::new(false),
             };
             daemons.insert(id.to_owned(), Arc::new(daemon));
         }

@@ -459,6 +459,50 @@ async fn fleets(table: &mut Table) {
         restart()
     );
     diagnosis(table).await;
+    let named = || v1::RunCommandRequest {
+        fleet: fleet(),
+        command: "migrate".into(),
+        ..v1::RunCommandRequest::default()
+    };
+    row!(
+        table,
+        "Fleets.RunCommand",
+        "-nndyyy",
+        fleets.run_command,
+        named()
+    );
+    let list = || v1::ListCommandsRequest { fleet: fleet() };
+    row!(
+        table,
+        "Fleets.ListCommands",
+        "-nnyyyy",
+        fleets.list_commands,
+        list()
+    );
+    // The ledger checks the role before it looks for the execution.
+    let stop = || v1::CancelCommandRequest {
+        fleet: fleet(),
+        execution: "cmd-1".into(),
+        ..v1::CancelCommandRequest::default()
+    };
+    row!(
+        table,
+        "Fleets.CancelCommand",
+        "-nndnnn",
+        fleets.cancel_command,
+        stop()
+    );
+    let hooks = || v1::TailCommandLogRequest {
+        of: rollout.clone(),
+        ..v1::TailCommandLogRequest::default()
+    };
+    row!(
+        table,
+        "Fleets.TailCommandLog",
+        "-nnyyyy",
+        fleets.tail_command_log,
+        hooks()
+    );
     let abort = || v1::AbortRolloutRequest {
         rollout: rollout.clone(),
         ..v1::AbortRolloutRequest::default()

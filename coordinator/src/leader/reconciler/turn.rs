@@ -6,7 +6,9 @@ use std::time::Duration;
 use oast_model::feature::{Feature, FeatureSet};
 use oast_model::fleet::{FleetWatch, GateProbe, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
-use oast_model::ledger::{BatchKind, BatchPhase, ByHand, Command, FleetRecord, Ledger};
+use oast_model::ledger::{
+    BatchKind, BatchPhase, ByHand, Command, CommandStart, FleetRecord, Ledger,
+};
 use oast_model::rollout::{PlannerDecision, PlannerInput, ReplacementInput, plan, windows};
 use oast_model::schedule::{schedule, unsupported_leases};
 use oast_model::time::Timestamp;
@@ -43,6 +45,7 @@ impl LeaderReconciler {
         self.expire_versions(look.view, look.now);
         // Cron schedules use wall-clock time.
         let calendar = self.fire_calendars(look.view, look.wall);
+        let calendar = calendar.min(self.start_jobs(look.view, look.wall));
         let next = ready.min(expiry).min(fleets).min(calendar).min(pools);
         next.min(rested).min(TURN_MAX)
     }
@@ -270,6 +273,10 @@ impl LeaderReconciler {
                         by_hand,
                     };
                     (None, None, Some(command))
+                }
+                PlannerDecision::Hook(hook) => {
+                    let (fleet, start) = (name.clone(), CommandStart::Hook(hook));
+                    (None, None, Some(Command::StartCommand { fleet, start }))
                 }
                 PlannerDecision::Wait { reason, until } => (Some(reason), until, None),
                 PlannerDecision::Rest => (None, None, None),

@@ -260,7 +260,7 @@ async function run() {
     document.addEventListener("visibilitychange", hide);
     try {
       // An ended run says so above, perhaps a moment later than its log ends.
-      const open = document.getElementById("doing");
+      const open = document.getElementById("doing") ?? document.getElementById("hooks-open");
       await read(stop.signal);
       if (!open) return;
     } catch { /* hidden, or the member went away: from the last line on */ }

@@ -279,6 +279,12 @@ catalogue! {
         "The settings revision of the fleet's good release; 0 without settings.";
     FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],
         "Secrets of the fleet that have a newer version than its good release.";
+    CommandOutcome = Gauge, "oast_fleet_command_outcome", ["team", "fleet", "command", "cause", "outcome"],
+        "Always 1; the labels give the cause (before, after, job, manual) and outcome of the last execution of each named command.";
+    CommandLastSuccess = Gauge, "oast_fleet_command_last_success_timestamp_seconds", ["team", "fleet", "command"],
+        "When a named command last succeeded; absent if none of its last ten executions did.";
+    TemporaryInstances = Gauge, "oast_fleet_temporary_instances", ["team", "fleet"],
+        "Instances of hooks, jobs and manual commands that are not deleted yet.";
     RolloutSeconds = Histogram(LONG), "oast_rollout_duration_seconds", ["outcome"],
         "Duration of a rollout from start to end.";
     PolicyOverrides = Counter, "oast_rollout_policy_overrides_total", ["team"],

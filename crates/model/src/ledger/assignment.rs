@@ -28,6 +28,7 @@ impl Ledger {
             (TaskOwner::Rollout(id), _) => (self.rollouts.get(id)?.run, self.work_of_batch(task)?),
             (TaskOwner::Fleet(_), _) => (None, self.work_of_batch(task)?),
             (TaskOwner::DeletedVersion(_), _) => (None, self.work_of_removal(task)?),
+            (TaskOwner::Command(_), _) => self.work_of_command(task)?,
         };
         let trace = run.and_then(|id| self.runs.get(&id)).map(Run::span);
         Some(TaskAssignment {
@@ -151,7 +152,7 @@ impl Ledger {
                     azure,
                 }
             }
-            TaskKind::Batch(_) | TaskKind::Unpublish(_) => return None,
+            TaskKind::Batch(_) | TaskKind::Unpublish(_) | TaskKind::Command(_) => return None,
         })
     }
 

@@ -373,6 +373,7 @@ impl Ledger {
                     RolloutControl::Resume => "resumed",
                     RolloutControl::Promote | RolloutControl::PromoteAll => "promoted",
                     RolloutControl::Approve => "approved",
+                    RolloutControl::SkipHook => "skipped the hook of",
                 };
                 (what, rollout(id), Some(reason))
             }
@@ -388,6 +389,32 @@ impl Ledger {
                     names => format!("{} of {object}", names.join(", ")),
                 };
                 ("restarted", (object, team), Some(reason))
+            }
+            Command::StartCommand {
+                fleet: name,
+                start:
+                    super::CommandStart::Manual {
+                        command, reason, ..
+                    },
+            } => {
+                let (object, team) = fleet(name);
+                (
+                    "ran",
+                    (format!("`{command}` on {object}"), team),
+                    Some(reason),
+                )
+            }
+            Command::CancelCommand {
+                fleet: name,
+                execution,
+                reason,
+            } => {
+                let (object, team) = fleet(name);
+                (
+                    "cancelled",
+                    (format!("{execution} of {object}"), team),
+                    Some(reason),
+                )
             }
             Command::Freeze {
                 fleet: name,

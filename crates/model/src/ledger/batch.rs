@@ -17,7 +17,7 @@ use super::rollout::{fail, finish, without_barring};
 use super::rollout_control::revoked;
 use super::{
     ApplyContext, BatchKind, BatchPhase, BeginBatch, CommandRejection, CommandReply, FleetRecord,
-    Ledger, Rollout, RolloutBatch, RolloutPhase, lease, replacement, replica, revisions,
+    Ledger, Rollout, RolloutBatch, RolloutPhase, hook, lease, replacement, replica, revisions,
 };
 use crate::azure::route::CopyRoute;
 use crate::feature::Feature;
@@ -58,7 +58,10 @@ pub(super) fn begin_batch(
     }
     check_instances(ledger, fleet, &begin)?;
     check_budget(ledger, fleet, &begin)?;
-    check_terms(ledger, fleet, &begin)?;
+    check_terms(ledger, fleet, begin.rollout, &begin.terms.windows)?;
+    if let Some(id) = begin.rollout {
+        hook::check_done(ledger, id, hook::HookTime::Before)?;
+    }
     let route = replica::route_of_batch(ledger, fleet, &begin)?;
     let team = fleet.spec.team.clone();
     let revision = revision_of_batch(ledger, fleet, &begin);
@@ -226,14 +229,15 @@ fn check_budget(
     Ok(())
 }
 
-/// Checks what blocks a rollout's batch, but never a rollback: a freeze, a revocation, missing
+/// Checks what blocks a rollout's batch or hook, but never a rollback: a freeze, a revocation, missing
 /// approvals or a closed window.
-fn check_terms(
+pub(super) fn check_terms(
     ledger: &Ledger,
     fleet: &FleetRecord,
-    begin: &BeginBatch,
+    rollout: Option<RolloutId>,
+    readings: &[GateReading],
 ) -> Result<(), CommandRejection> {
-    let open = begin.rollout.and_then(|id| ledger.rollouts.get(&id));
+    let open = rollout.and_then(|id| ledger.rollouts.get(&id));
     let Some(rollout) = open.filter(|rollout| rollout.phase != RolloutPhase::RollingBack) else {
         return Ok(());
     };
@@ -258,7 +262,7 @@ fn check_terms(
     let windows = rollout.gates.iter().zip(0_u16..);
     let mut windows = windows.filter(|(gate, _)| matches!(gate, RolloutGate::Window(_)));
     let open = |place: u16| {
-        let mut readings = begin.terms.windows.iter();
+        let mut readings = readings.iter();
         readings.any(|reading| reading.gate == place && reading.outcome == GateOutcome::Open)
     };
     if windows.any(|(_, place)| !open(place)) {
@@ -273,7 +277,7 @@ fn check_repair(
     begin: &BeginBatch,
 ) -> Result<(), CommandRejection> {
     // The fleet's record must outlive all of its other tasks.
-    if fleet.deleting && !(fleet.repairs.is_empty() && fleet.holdovers.is_empty()) {
+    if fleet.deleting && fleet.has_tasks() {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{}` is being deleted and still has a task",
             begin.fleet

@@ -84,6 +84,7 @@ impl Ledger {
             TaskOwner::Run(_)
             | TaskOwner::Rollout(_)
             | TaskOwner::Fleet(_)
+            | TaskOwner::Command(_)
             | TaskOwner::DeletedVersion(_) => None,
         });
         let holder = lease.map(|lease| &lease.worker);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::execution::CommandStart;
 use super::join::JoinWorker;
 use super::keyring::SigningKeyChange;
 use super::reference::RefLookup;
@@ -20,7 +21,7 @@ use crate::admission::PolicyObjection;
 use crate::digest::Digest;
 use crate::feature::{Feature, FeatureSet, UsesFeatures};
 use crate::fleet::{GateReading, VersionRef};
-use crate::ids::{LeaseToken, RolloutId, RunId, Seq, TaskId};
+use crate::ids::{ExecutionId, LeaseToken, RolloutId, RunId, Seq, TaskId};
 use crate::names::scoped::describe_choices;
 use crate::names::{
     ChannelName, FleetName, ImageName, InstanceName, PipelineName, RepositoryName, SecretName,
@@ -471,6 +472,22 @@ pub enum Command {
     /// Resizes a fleet with `scale`. Proposed by the leader. Since cluster version 4, so no member of
     /// an earlier version receives it.
     ScaleFleet(Box<super::ScaleFleet>),
+    /// Runs a hook, a job or a user's command in a temporary instance. Since cluster version 4.
+    StartCommand {
+        /// The fleet.
+        fleet: FleetName,
+        /// What to run, and why.
+        start: CommandStart,
+    },
+    /// Stops such a command by deleting its instance. Since cluster version 4.
+    CancelCommand {
+        /// The fleet.
+        fleet: FleetName,
+        /// Its execution.
+        execution: ExecutionId,
+        /// The reason; may be empty.
+        reason: String,
+    },
 }
 
 /// Starts a run.
@@ -619,6 +636,8 @@ impl Command {
             Command::ApplyHeld { .. } => 54,
             Command::DeleteFleetSecret { .. } => 55,
             Command::ScaleFleet(_) => 56,
+            Command::StartCommand { .. } => 57,
+            Command::CancelCommand { .. } => 58,
         }
     }
 
@@ -673,6 +692,10 @@ impl Command {
             Command::DeleteVersion {
                 keep_copies: true, ..
             } => Feature::VersionExpiry,
+            Command::SteerRollout {
+                what: RolloutControl::SkipHook,
+                ..
+            } => Feature::FleetCommands,
             Command::RevokeToken { force: true, .. } => Feature::LastTokenGuard,
             Command::SetSecret {
                 branches,
@@ -706,7 +729,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 56;
+    pub const LAST_KIND: u32 = 58;
 }
 
 /// The result of an accepted command.

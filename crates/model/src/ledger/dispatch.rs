@@ -2,10 +2,10 @@
 
 use super::{
     AccessToken, ApplyContext, Command, CommandRejection, CommandReply, CommandRequest, Ledger,
-    access, audit, batch, cache, channel, drained, expiry, fleet_secrets, history, join, keyring,
-    lease, pool, reference, release, removed, replacement, reserved, resources, retire, retry,
-    revoke, revoke_version, rollout, rollout_control, rollout_start, run, secret_values, secrets,
-    shell, store, unpublish, users, version,
+    access, audit, batch, cache, channel, drained, execution, expiry, fleet_secrets, history, join,
+    keyring, lease, pool, reference, release, removed, replacement, reserved, resources, retire,
+    retry, revoke, revoke_version, rollout, rollout_control, rollout_start, run, secret_values,
+    secrets, shell, store, unpublish, users, version,
 };
 use crate::principal::{AccessVerb, Principal};
 
@@ -247,6 +247,14 @@ impl Ledger {
             Command::RestartFleet {
                 fleet, instances, ..
             } => replacement::restart(self, cx, who, &fleet, instances),
+            Command::StartCommand { fleet, start } => {
+                execution::start(self, cx, who, &fleet, start)
+            }
+            Command::CancelCommand {
+                fleet,
+                execution,
+                reason,
+            } => execution::cancel(self, cx, who, &fleet, execution, &reason),
             Command::MoveChannel {
                 image,
                 channel,

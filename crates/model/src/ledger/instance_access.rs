@@ -11,7 +11,7 @@ use crate::ids::LeaseToken;
 use crate::names::FleetName;
 use crate::pipeline::AppSpec;
 use crate::resource::{FleetSpec, HealthProbe};
-use crate::task::TaskKind;
+use crate::task::{CommandStage, TaskKind};
 
 /// The key that instances trust. It signs tickets and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,10 @@ impl Ledger {
         let task = self.tasks.get(&self.leases.get(&token)?.task)?;
         match &task.kind {
             TaskKind::Batch(order) => Some((&order.fleet, TicketPurpose::Batch)),
+            TaskKind::Command(command) if command.stage != CommandStage::Remove => {
+                let (fleet, _) = self.execution_of(task)?;
+                Some((&fleet.spec.name, TicketPurpose::Command))
+            }
             _ => None,
         }
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, batch, cache, reference,
-    removed, reserved, revoke, run, teardown, unpublish, unreleased,
+    ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, batch, cache, execution,
+    reference, removed, reserved, revoke, run, teardown, unpublish, unreleased,
 };
 use crate::feature::Feature;
 use crate::ids::{LeaseToken, RunId, TaskId};
@@ -382,6 +382,9 @@ fn finished(
                     teardown::task_succeeded(ledger, &fleet, id);
                     batch::repair_done(ledger, cx, &fleet, id, Some(&output));
                 }
+                TaskOwner::Command(fleet) => {
+                    execution::task_ended(ledger, cx, &fleet, id, Ok(*output));
+                }
                 TaskOwner::DeletedVersion(_) => {
                     ledger.tasks.remove(&id);
                 }
@@ -519,6 +522,7 @@ fn give_up(
         }
         TaskOwner::Fleet(fleet) => batch::repair_done(ledger, cx, &fleet, id, None),
         TaskOwner::DeletedVersion(_) => unpublish::retry_later(ledger, cx, id),
+        TaskOwner::Command(fleet) => execution::task_ended(ledger, cx, &fleet, id, Err(reason)),
     }
 }
 
@@ -565,7 +569,7 @@ pub(super) fn abandon(ledger: &mut Ledger, cx: &ApplyContext, id: TaskId, reason
 }
 
 /// Marks the task's owner as changed, so that watches notice.
-fn touch(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
+pub(super) fn touch(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
     match owner {
         TaskOwner::Run(run) => touch_run(ledger, cx, *run),
         TaskOwner::Rollout(id) => {
@@ -578,7 +582,7 @@ fn touch(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
                 touch_run(ledger, cx, run);
             }
         }
-        TaskOwner::Fleet(name) => {
+        TaskOwner::Fleet(name) | TaskOwner::Command(name) => {
             if let Some(fleet) = ledger.fleets.get_mut(name) {
                 fleet.changed = cx.seq;
             }

@@ -447,6 +447,7 @@ impl Ledger {
         let request =
             fleet.settings_request(version.clone(), SettingsIntent::Declared, requested_by);
         self.choose_settings(fleet, &request)?;
+        self.check_commands(fleet, &request)?;
         Ok(Some(request))
     }
 }

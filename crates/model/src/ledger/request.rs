@@ -108,6 +108,8 @@ fn content(ledger: &Ledger, command: &Command) -> Option<u64> {
         Command::RestartFleet {
             fleet, instances, ..
         } => hash(&(fleet, instances)),
+        Command::StartCommand { fleet, start } => hash(&(fleet, start)),
+        Command::CancelCommand { execution, .. } => hash(execution),
         Command::Freeze { fleet, reason } => hash(&(fleet, reason.is_some())),
         Command::MoveChannel {
             image,

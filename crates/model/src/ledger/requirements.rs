@@ -45,6 +45,10 @@ impl Ledger {
                 class.provider = Some(ProviderKind::Azure);
                 class.region.clone_from(region);
             }
+            TaskKind::Command(_) => {
+                let fleet = self.execution_of(task).map(|(fleet, _)| fleet);
+                class.provider = fleet.map(|fleet| fleet.spec.provider);
+            }
             TaskKind::Batch(order) => {
                 class.provider = self
                     .fleets
@@ -94,6 +98,11 @@ impl Ledger {
                 None,
             ) => {}
             (TaskKind::Unpublish(_), _) => {}
+            (TaskKind::Command(_), _) => {
+                let fleet = self.execution_of(task).map(|(fleet, _)| fleet);
+                let of_fleet = fleet.map(|fleet| self.fleet_features(fleet));
+                features = features.union(of_fleet.unwrap_or_default());
+            }
             (TaskKind::Batch(order), _) => {
                 if let BatchAction::Deploy(version) = &order.action {
                     add(&version.image);
@@ -170,7 +179,10 @@ impl Ledger {
     fn pipeline_of(&self, task: &Task) -> Option<&Pipeline> {
         match &task.owner {
             TaskOwner::Run(run) => self.runs.get(run)?.pipeline.as_deref(),
-            TaskOwner::Rollout(_) | TaskOwner::Fleet(_) | TaskOwner::DeletedVersion(_) => None,
+            TaskOwner::Rollout(_)
+            | TaskOwner::Fleet(_)
+            | TaskOwner::DeletedVersion(_)
+            | TaskOwner::Command(_) => None,
         }
     }
 }

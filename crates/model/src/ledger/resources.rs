@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::default_branch::TriggerOwnership;
 use super::dependency::FailedPush;
+use super::execution::FleetCommands;
 use super::input_version::RecordedPush;
 use super::policy::FleetTrackRecord;
 use super::pool::{self, PoolOvertime};
@@ -159,6 +160,9 @@ pub struct FleetRecord {
     /// Its settings revisions and secrets. Since cluster version 4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub releases: FleetReleases,
+    /// Its executions and the state of its jobs. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub commands: FleetCommands,
 }
 
 /// A version that a whole fleet ran well.
@@ -467,6 +471,7 @@ fn apply_fleet(
                 track: FleetTrackRecord::default(),
                 deleting: false,
                 releases: FleetReleases::default(),
+                commands: FleetCommands::default(),
             };
             ledger.fleets.insert(name.clone(), record);
             1
@@ -500,6 +505,7 @@ fn apply_fleet(
     let fleet = ledger.fleets.get_mut(&name).expect("stored above");
     fleet.adopt_policy_strategy();
     fleet.stop_counting_if_empty(cx.now);
+    fleet.adopt_jobs(cx.now);
     Ok(CommandReply::Revision(revision))
 }
 
@@ -607,7 +613,7 @@ pub(super) fn delete(
             let key = name.parse().map_err(|_| not_found())?;
             let fleet = ledger.fleets.get(&key).ok_or_else(not_found)?;
             ledger.check_access_to(who, AccessVerb::Manage, &fleet.spec.team, not_found)?;
-            let changes = !fleet.repairs.is_empty() || !fleet.holdovers.is_empty();
+            let changes = fleet.has_tasks();
             // A run would wait forever for a request that is deleted with its fleet.
             let queued = fleet.requested.as_ref().and_then(|queued| queued.run);
             if let Some(run) = queued.filter(|_| ledger.has(Feature::FleetPolicies)) {

@@ -358,6 +358,7 @@ impl Ledger {
         }
         let repairs = fleet.repairs.iter().filter_map(|id| self.tasks.get(id));
         releases.extend(repairs.filter_map(|task| task.kind.batch()?.release()));
+        releases.extend(fleet.commands.undelivered());
         releases
     }
 }

@@ -21,7 +21,8 @@ use super::rollout_start::{WELL_MAX, start_queued};
 use super::version::is_default;
 use super::{
     ApplyContext, BatchFault, CommandRejection, CommandReply, FleetTarget, Ledger, ROLLOUT,
-    RanWell, ReplicaWait, RolloutSettings, SettingsIntent, lease, revisions, run,
+    RanWell, ReplicaWait, RolloutHooks, RolloutSettings, SettingsIntent, hook, lease, revisions,
+    run,
 };
 use crate::azure::route::CopyRoute;
 use crate::codec;
@@ -30,7 +31,7 @@ use crate::fleet::{GateReading, VersionRef};
 use crate::ids::{RolloutId, RunId, Seq, TaskId};
 use crate::names::{FleetName, InstanceName, TeamName};
 use crate::pipeline::{OnFailure, RolloutGate, RolloutStrategy};
-use crate::principal::{AccessVerb, Principal};
+use crate::principal::{AccessVerb, Principal, PrincipalKind};
 use crate::task::Task;
 use crate::time::Timestamp;
 use crate::units::TimeSpan;
@@ -152,6 +153,9 @@ pub struct Rollout {
     /// The settings revisions of `from` and `to`. Since cluster version 4.
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: RolloutSettings,
+    /// Its hooks. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hooks: RolloutHooks,
 }
 
 impl Rollout {
@@ -262,7 +266,7 @@ pub enum BatchPhase {
 pub struct RolloutRecord {
     /// The rollout.
     pub rollout: Rollout,
-    /// The tasks of its batches.
+    /// The tasks of its batches and hooks.
     pub tasks: Vec<Task>,
 }
 
@@ -279,13 +283,17 @@ pub(super) fn fail(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason
     roll_back_or_pause(ledger, cx, id, reason);
 }
 
-/// Rolls back, unless the previous version was revoked, in which case a user must decide.
+/// Rolls back, unless the previous version was revoked or a hook is irreversible, in which case a
+/// user must decide.
 pub(super) fn roll_back_or_pause(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     id: RolloutId,
     reason: String,
 ) {
+    if hook::pause_if_irreversible(ledger, cx, id, &reason) {
+        return;
+    }
     let from = ledger.rollouts.get(&id).and_then(|open| open.from.clone());
     match from.and_then(|from| revoked(ledger, &from)) {
         Some(problem) => pause(ledger, id, format!("{reason}; {problem}")),
@@ -294,7 +302,7 @@ pub(super) fn roll_back_or_pause(
 }
 
 /// Canary | Rolling => Paused
-fn pause(ledger: &mut Ledger, id: RolloutId, reason: String) {
+pub(super) fn pause(ledger: &mut Ledger, id: RolloutId, reason: String) {
     let rollout = ledger
         .rollouts
         .get_mut(&id)
@@ -305,6 +313,7 @@ fn pause(ledger: &mut Ledger, id: RolloutId, reason: String) {
 
 /// Records why a rollout stops, and takes its open batch from the worker.
 pub(super) fn interrupt(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, reason: &str) {
+    hook::interrupt(ledger, cx, id, reason);
     let rollout = ledger
         .rollouts
         .get_mut(&id)
@@ -343,6 +352,7 @@ pub(super) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
     let from = from.filter(|from| revoked(ledger, from).is_none());
     let remembers = ledger.has(Feature::RolloutSteering);
     let rollout = ledger.rollouts.get(&id).expect("looked at above");
+    let waits_for_hook = rollout.hooks.active().is_some();
     let touched: Vec<InstanceName> = rollout
         .batches
         .iter()
@@ -362,7 +372,7 @@ pub(super) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
     let generation = fleet.generation;
     let run = fleet.target.as_ref().and_then(|target| target.run);
     fleet.target = from.clone().map(|version| FleetTarget { version, run });
-    if from.is_none() {
+    if from.is_none() && !waits_for_hook {
         let debt = touched
             .iter()
             .map(|name| format!("{name} was given {to}"))
@@ -390,6 +400,7 @@ pub(super) fn conclude(
         kind: "open rollout".into(),
         name: id.to_string(),
     };
+    hook::check_done(ledger, id, hook::HookTime::After)?;
     let rollout = ledger.rollouts.get_mut(&id).ok_or_else(not_found)?;
     if rollout.open_batch().is_some() {
         return Err(CommandRejection::WrongState(format!(
@@ -450,6 +461,9 @@ pub(super) fn abort(
         "" if ledger.has(Feature::OptionalReasons) => format!("aborted by {}", who.name),
         _ => format!("aborted by {}: {reason}", who.name),
     };
+    if who.kind == PrincipalKind::Farm && hook::pause_if_irreversible(ledger, cx, id, &reason) {
+        return Ok(CommandReply::Done);
+    }
     match errored {
         true => without_barring(ledger, id, |ledger| roll_back(ledger, cx, id, reason)),
         false => roll_back(ledger, cx, id, reason),
@@ -554,10 +568,12 @@ pub(super) fn finish(
         )),
     };
     let (run, name) = (rollout.run, rollout.fleet.clone());
-    let record = ledger.rollout_record(id).expect("found above");
+    let mut record = ledger.rollout_record(id).expect("found above");
+    record.rollout.hooks.tasks.clear();
     ledger.rollouts.remove(&id);
-    for task in &record.tasks {
-        ledger.tasks.remove(&task.id);
+    // The open task of a hook belongs to the fleet, and continues.
+    for batch in &record.rollout.batches {
+        ledger.tasks.remove(&batch.task);
     }
     revisions::collect_unused(ledger, &name);
     let team = record.rollout.team.clone();

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApplyContext, BatchPhase, CommandRejection, CommandReply, Ledger, PolicyUse, Rollout,
-    RolloutPhase,
+    ApplyContext, BatchPhase, CommandRejection, CommandReply, HookState, Ledger, PolicyUse,
+    Rollout, RolloutPhase,
 };
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
@@ -17,6 +17,7 @@ use crate::ids::RolloutId;
 use crate::names::FleetName;
 use crate::pipeline::{ApprovalTime, RolloutGate};
 use crate::principal::{AccessVerb, Principal};
+use crate::task::CommandEnd;
 use crate::time::Timestamp;
 
 /// Maximum user actions per rollout.
@@ -56,6 +57,8 @@ pub enum RolloutControl {
     PromoteAll,
     /// Gives an approval that the policy requires.
     Approve,
+    /// Continues without the hook that paused the rollout. Since cluster version 4.
+    SkipHook,
 }
 
 impl RolloutControl {
@@ -67,6 +70,7 @@ impl RolloutControl {
             RolloutControl::Promote => "promote",
             RolloutControl::PromoteAll => "promote_all",
             RolloutControl::Approve => "approve",
+            RolloutControl::SkipHook => "skip_hook",
         }
     }
 
@@ -78,6 +82,7 @@ impl RolloutControl {
             RolloutControl::Promote,
             RolloutControl::PromoteAll,
             RolloutControl::Approve,
+            RolloutControl::SkipHook,
         ]
         .into_iter()
         .find(|steer| steer.as_str() == text)
@@ -194,7 +199,11 @@ pub(super) fn apply_control(
     };
     let open = ledger.rollouts.get(&id).ok_or_else(not_found)?;
     ledger.check_access(who, AccessVerb::Rollout, Some(&open.team))?;
-    let skips = matches!(what, RolloutControl::Promote | RolloutControl::PromoteAll);
+    let unsettled = open.hooks.unsettled().map(|hook| &hook.state);
+    // Only a user can tell whether a hook with an unknown outcome has succeeded.
+    let is_unknown = matches!(unsettled, Some(HookState::Ended(CommandEnd::Unknown(_))));
+    let skips = matches!(what, RolloutControl::Promote | RolloutControl::PromoteAll)
+        || (what == RolloutControl::SkipHook && !is_unknown);
     if skips && open.policy == PolicyUse::Enforced {
         ledger.check_access(who, AccessVerb::Override, Some(&open.team))?;
     }
@@ -219,6 +228,12 @@ pub(super) fn apply_control(
         }
         RolloutControl::Promote => false,
         RolloutControl::PromoteAll => open.skips_waits(),
+        RolloutControl::SkipHook if unsettled.is_none() => {
+            return Err(CommandRejection::WrongState(format!(
+                "no hook of rollout {id} has failed or has an unknown outcome: there is nothing to skip"
+            )));
+        }
+        RolloutControl::SkipHook => false,
         RolloutControl::Approve if open.required_approvals() == 0 => {
             return Err(CommandRejection::WrongState(format!(
                 "the policy of rollout {id} asks for no approval"
@@ -240,13 +255,16 @@ pub(super) fn apply_control(
             "more than {SAID_MAX} things were said about rollout {id}: abort it, or let it go on"
         )));
     }
-    if what == RolloutControl::Resume
-        && let Some(problem) = revoked(ledger, &open.to)
-    {
+    let continues = matches!(what, RolloutControl::Resume | RolloutControl::SkipHook);
+    if continues && let Some(problem) = revoked(ledger, &open.to) {
         return Err(CommandRejection::WrongState(problem));
     }
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
-    if what == RolloutControl::Resume && rollout.phase == RolloutPhase::Paused {
+    if continues && rollout.phase == RolloutPhase::Paused {
+        rollout.hooks.settle(match what {
+            RolloutControl::SkipHook => HookState::Skipped,
+            _ => HookState::Pending,
+        });
         // Paused => Planned | Rolling: the batch that failed is tried again.
         rollout.phase = rollout.phase_between();
         rollout.reason = None;

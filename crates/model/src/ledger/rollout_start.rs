@@ -11,7 +11,7 @@ use super::policy::{self, PolicyVerdict, PolicyWait};
 use super::rollout_control::{OperatorStamp, revoked};
 use super::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, Rollout,
-    RolloutPhase, RolloutRequest, release_choice, rollback, run,
+    RolloutHooks, RolloutPhase, RolloutRequest, release_choice, rollback, run,
 };
 use crate::codec;
 use crate::digest::Digest;
@@ -207,6 +207,7 @@ fn admits(
     wanted: &RolloutRequest,
 ) -> Result<bool, CommandRejection> {
     ledger.choose_settings(fleet, wanted)?;
+    ledger.check_commands(fleet, wanted)?;
     // A command has one sequence number, so it can create only one rollout id. The leader starts
     // the other rollouts later.
     let taken =
@@ -336,6 +337,7 @@ pub(super) fn begin(
         .map(|rollout| ReasonCode::LastGoodSettings { rollout }.into());
     let known = ledger.fleets.get(name);
     let replica = known.and_then(|fleet| ledger.replica_wait(&fleet.spec, &wanted.version));
+    let hooks = known.map(|fleet| ledger.hooks_for(fleet, &wanted, &settings));
     let fleet = ledger
         .fleets
         .get_mut(name)
@@ -394,6 +396,10 @@ pub(super) fn begin(
         fault: None,
         replica,
         settings,
+        hooks: RolloutHooks {
+            list: hooks.unwrap_or_default(),
+            ..RolloutHooks::default()
+        },
     };
     if let Some(run) = wanted.run.and_then(|run| ledger.runs.get_mut(&run)) {
         run.rollouts.push(id);
@@ -545,6 +551,7 @@ pub(super) fn begin_manual(
         _ => ledger.user_request(fleet, version.clone(), &who.name, rollback, by_hand.again),
     };
     ledger.choose_settings(fleet, &wanted)?;
+    ledger.check_commands(fleet, &wanted)?;
     if let Some(reason) = &by_hand.override_reason {
         wanted.overridden = Some(check_override(ledger, cx, who, fleet, reason)?);
     }

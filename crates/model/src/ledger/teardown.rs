@@ -9,7 +9,7 @@
 //! The name and the address stay taken until the record is removed, so no fleet inherits instances.
 
 use super::{
-    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, lease, revisions,
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, execution, lease, revisions,
     revoke_version,
 };
 use crate::ids::TaskId;
@@ -17,6 +17,12 @@ use crate::names::FleetName;
 use crate::task::BatchOrder;
 
 impl FleetRecord {
+    /// Whether work outside a rollout may be changing what it has at its provider.
+    pub fn has_tasks(&self) -> bool {
+        let has_instance = self.commands.open().next().is_some();
+        !self.repairs.is_empty() || !self.holdovers.is_empty() || has_instance
+    }
+
     /// Explains that the fleet accepts no changes; `None` unless it is being deleted.
     pub fn deletion_notice(&self) -> Option<String> {
         let name = &self.spec.name;
@@ -69,6 +75,7 @@ pub(super) fn begin(
     }
     fleet.generation += 1;
     fleet.changed = cx.seq;
+    execution::stop_all(ledger, cx, name);
     Ok(CommandReply::Done)
 }
 
@@ -97,7 +104,9 @@ pub(super) fn abandon(
         )));
     }
     let name = fleet.spec.name.clone();
-    for task in fleet.repairs.clone() {
+    let commands = fleet.commands.open().filter_map(|one| one.task());
+    let tasks: Vec<TaskId> = fleet.repairs.iter().copied().chain(commands).collect();
+    for task in tasks {
         lease::abandon(ledger, cx, task, "the fleet was released");
         ledger.tasks.remove(&task);
     }

@@ -40,6 +40,7 @@ mod commit_inputs;
 mod default_branch;
 mod expiry;
 mod fast_copies;
+mod hooks;
 mod lifecycle;
 mod outdated;
 mod ownership;
@@ -101,6 +102,7 @@ struct World {
     unhealthy: UnhealthyInstances,
     /// The instances that were replaced with their own version, batch by batch.
     replaced: Vec<Vec<InstanceName>>,
+    commands: hooks::CommandSite,
 }
 
 fn name<T: std::str::FromStr>(text: &str) -> T
@@ -221,6 +223,8 @@ fn fleet(count: u32) -> resource::FleetSpec {
         metrics: None,
         local: None,
         rollout: None,
+        hooks: Default::default(),
+        jobs: Vec::new(),
     }
 }
 
@@ -249,6 +253,7 @@ impl World {
             team: name("payments"),
             unhealthy: UnhealthyInstances::default(),
             replaced: Vec::new(),
+            commands: hooks::CommandSite::default(),
         };
         world.farm(Command::InitFarm {
             name: "test".into(),
@@ -413,6 +418,7 @@ impl World {
                 pipeline: Pipeline {
                     rollout: self.rollouts.clone(),
                     triggers: self.triggers.clone(),
+                    app: self.commands.app.clone(),
                     publish: PublishSpec {
                         image: self.image.clone(),
                         ..pipeline().publish
@@ -473,6 +479,7 @@ impl World {
                     }),
                 })
             }
+            WorkOrder::Command(order) => self.commands.carry_out(&order, &self.seen),
             WorkOrder::Test { .. } => WorkOutput::Tested(Vec::new()),
             WorkOrder::Publish { .. } | WorkOrder::Unpublish { .. } => WorkOutput::Published,
             WorkOrder::Batch { order, image, .. } => {
@@ -615,6 +622,10 @@ impl World {
         self.waits = None;
         let command = match decision {
             PlannerDecision::Begin(begin) => Command::BeginBatch(begin),
+            PlannerDecision::Hook(hook) => Command::StartCommand {
+                fleet: fleet.spec.name.clone(),
+                start: CommandStart::Hook(hook),
+            },
             PlannerDecision::Judge {
                 rollout,
                 batch,

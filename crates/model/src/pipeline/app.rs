@@ -21,7 +21,8 @@ pub const STOP_TIMEOUT: TimeSpan = TimeSpan::from_secs(30);
 pub const APP_COMMAND_TIMEOUT: TimeSpan = TimeSpan::from_secs(10 * 60);
 /// The longest stop timeout.
 pub const STOP_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
-const COMMAND_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
+/// The longest timeout of a command.
+pub const COMMAND_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
 /// The maximum number of services, and of commands.
 const ENTRIES_MAX: usize = 64;
 const NEEDS_MAX: usize = 256;

@@ -171,7 +171,7 @@ pub struct CronTrigger {
 }
 
 /// Reads a cron expression and returns its five fields, separated by single spaces.
-pub(super) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+pub(crate) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a calendar")?;
     match cron::canonical(text) {
         Ok(fields) => Some(fields),
@@ -183,7 +183,7 @@ pub(super) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<
     }
 }
 
-pub(super) fn read_timezone(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+pub(crate) fn read_timezone(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let name = reader.fixed(node, "a time zone")?;
     if cron::zone(name).is_some() {
         return Some(name.to_owned());

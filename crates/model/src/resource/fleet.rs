@@ -119,6 +119,16 @@ pub struct FleetSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::FleetPolicies)]
     pub rollout: Option<Box<FleetPolicy>>,
+    /// Commands of the image's `app` that run once per rollout, before or after its batches.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(default, omit)]
+    #[since(Feature::FleetCommands)]
+    pub hooks: FleetHooks,
+    /// Commands of the image's `app` that run on a schedule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(FleetJob::FORMAT).at_most(32, "a fleet has at most $MAX jobs"))]
+    #[since(Feature::FleetCommands)]
+    pub jobs: Vec<FleetJob>,
     /// Variables and files that each instance receives before its services start. Changing them
     /// starts a rollout. Default: none.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::PROGRESS_DEADLINE;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use crate::fleet::{ObservedFleet, ReleaseRef};
-use crate::ledger::{BatchKind, FleetRecord};
+use crate::ledger::{BatchKind, FleetRecord, HookTime, RolloutHook};
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::RolloutGate;
 use crate::resource::OrchestrationMode;
@@ -73,6 +73,30 @@ pub struct RolloutPlan {
     pub at_most: Duration,
     /// Descriptions of conditions that waiting alone does not satisfy.
     pub waits_for: Vec<String>,
+    /// The hooks that run before and after the batches.
+    pub hooks: Vec<RolloutHook>,
+}
+
+impl RolloutPlan {
+    /// Adds the rollout's hooks, which only the ledger knows.
+    #[must_use]
+    pub fn with_hooks(mut self, hooks: Vec<RolloutHook>) -> RolloutPlan {
+        let timeouts = hooks.iter().map(|hook| hook.timeout.duration());
+        self.at_most += timeouts.sum::<Duration>();
+        RolloutPlan { hooks, ..self }
+    }
+
+    fn write_hooks(&self, f: &mut fmt::Formatter<'_>, time: HookTime) -> fmt::Result {
+        for hook in self.hooks.iter().filter(|hook| hook.time == time) {
+            let (time, command, timeout) = (time.as_str(), &hook.command, hook.timeout);
+            write!(f, "     {time:<8}hook {command}, at most {timeout}")?;
+            if hook.is_irreversible {
+                write!(f, ", irreversible: a later failure pauses the rollout")?;
+            }
+            writeln!(f)?;
+        }
+        Ok(())
+    }
 }
 
 /// Plans a fleet's complete rollout to a release.
@@ -110,6 +134,7 @@ pub fn forecast(
         at_least: Duration::ZERO,
         at_most: Duration::ZERO,
         waits_for: Vec::new(),
+        hooks: Vec::new(),
     };
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Ok(plan);
@@ -194,6 +219,7 @@ impl fmt::Display for RolloutPlan {
             "{}: {from} -> {}, {} instances",
             self.fleet, self.to, self.total
         )?;
+        self.write_hooks(f, HookTime::Before)?;
         for (place, batch) in (1..).zip(&self.batches) {
             let kind = match (batch.act, batch.kind) {
                 (PlannedAction::Prepare, _) => "prepare",
@@ -209,7 +235,8 @@ impl fmt::Display for RolloutPlan {
             }
             writeln!(f)?;
         }
-        if self.batches.is_empty() {
+        self.write_hooks(f, HookTime::After)?;
+        if self.batches.is_empty() && self.hooks.is_empty() {
             writeln!(f, "     nothing to do")?;
             if self.from.as_ref() == Some(&self.to) {
                 writeln!(

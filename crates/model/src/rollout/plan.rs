@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
+use super::hooks::{HookStep, next_step, running_hook};
 use super::quota::shortage;
 use super::readiness::hold_back;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
@@ -15,8 +16,8 @@ use crate::fleet::{
 };
 use crate::ids::RolloutId;
 use crate::ledger::{
-    BatchKind, BatchPhase, BatchTerms, BeginBatch, FleetRecord, OperatorStamp, PolicyWait, Rollout,
-    RolloutBatch, RolloutPhase,
+    BatchKind, BatchPhase, BatchTerms, BeginBatch, FleetRecord, HookStart, HookTime, OperatorStamp,
+    PolicyWait, Rollout, RolloutBatch, RolloutPhase,
 };
 use crate::names::{FleetName, InstanceName};
 use crate::pipeline::RolloutGate;
@@ -65,6 +66,8 @@ pub struct PlannerInput<'a> {
 pub enum PlannerDecision {
     /// Start this batch.
     Begin(BeginBatch),
+    /// Run the rollout's next hook.
+    Hook(HookStart),
     /// Record the verdict on a soaking batch.
     Judge {
         /// The rollout.
@@ -150,10 +153,9 @@ fn wait(reason: impl Into<String>) -> PlannerDecision {
 
 /// Deletes the scale sets of a deleted fleet, once no other work is changing them.
 fn plan_teardown(situation: &PlannerInput<'_>) -> PlannerDecision {
-    let fleet = situation.fleet;
-    match fleet.repairs.is_empty() && fleet.holdovers.is_empty() {
-        true => repair(situation, Vec::new(), BatchAction::Remove),
-        false => wait("its scale sets are being deleted"),
+    match situation.fleet.has_tasks() {
+        false => repair(situation, Vec::new(), BatchAction::Remove),
+        true => wait("its scale sets are being deleted"),
     }
 }
 
@@ -191,7 +193,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if matches!(last, Some(BatchPhase::Failed { .. })) && !saw_last_batch(situation.seen, rollout) {
         return wait("looks at what the failed batch has left behind");
     }
-    if let Some(reason) = blocking_reason(situation, rollout) {
+    if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
         return repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason));
     }
     let Some(wanted) = rollout.wanted_release() else {
@@ -202,6 +204,8 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     }
     if rollout.phase == RolloutPhase::Planned
         && !rollout.skips_waits()
+        // It was checked before the first hook, whose instance may still count against the quota.
+        && !rollout.hooks.has_begun()
         && let Some(reason) = shortage(&situation.fleet.spec, &rollout.strategy, situation.seen)
     {
         return PlannerDecision::GiveUp {
@@ -212,6 +216,9 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     }
     if let Some(repair) = create_added_instances(situation, rollout) {
         return repair;
+    }
+    if let Some(decision) = plan_hook(situation, rollout, HookTime::Before) {
+        return decision;
     }
     let input = SelectionInput {
         fleet: &situation.fleet.spec,
@@ -226,10 +233,12 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     };
     let conclude = |skipped| match replica {
         Some(replica) => wait_for_replica(situation, rollout, replica.reason()),
-        None => PlannerDecision::Conclude {
-            rollout: rollout.id,
-            skipped,
-        },
+        None => {
+            plan_hook(situation, rollout, HookTime::After).unwrap_or(PlannerDecision::Conclude {
+                rollout: rollout.id,
+                skipped,
+            })
+        }
     };
     let Some(selector) = BatchSelector::of(&input) else {
         return conclude(Vec::new());
@@ -291,6 +300,21 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
             },
             false => BatchTerms::default(),
         },
+    })
+}
+
+/// Starts the next hook of this time, or waits until it can. `None` if these hooks are done.
+fn plan_hook(
+    situation: &PlannerInput<'_>,
+    rollout: &Rollout,
+    time: HookTime,
+) -> Option<PlannerDecision> {
+    Some(match next_step(situation, rollout, time)? {
+        HookStep::Start(start) => PlannerDecision::Hook(start),
+        HookStep::Replica(reason) => wait_for_replica(situation, rollout, Some(reason)),
+        HookStep::Wait(reason) => {
+            repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason))
+        }
     })
 }
 

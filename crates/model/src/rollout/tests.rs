@@ -51,6 +51,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         previous_good: None,
         deleting: false,
         releases: Default::default(),
+        commands: Default::default(),
         barred: BTreeSet::new(),
         active: None,
         requested: None,

@@ -38,6 +38,8 @@ pub enum RolloutWait {
     Replica(Option<String>),
     /// The cloud would reject the fleet's settings, or leave it unreachable.
     Misconfigured(String),
+    /// The hook with this command is running.
+    Hook(String),
 }
 
 /// External conditions that can block a rollout.
@@ -75,7 +77,12 @@ impl RolloutWait {
 
     /// What the policy makes a rollout wait for. None while a batch is running or during a rollback.
     fn by_policy(rollout: &Rollout, around: &WaitContext<'_>) -> Option<RolloutWait> {
-        if rollout.ended_at.is_some() || rollout.phase == RolloutPhase::RollingBack {
+        let is_open = rollout.ended_at.is_none();
+        let is_paused = rollout.phase == RolloutPhase::Paused;
+        if let Some(hook) = rollout.hooks.active().filter(|_| is_open && !is_paused) {
+            return Some(RolloutWait::Hook(hook.command.clone()));
+        }
+        if !is_open || rollout.phase == RolloutPhase::RollingBack {
             return None;
         }
         let Some(batch) = rollout.open_batch() else {
@@ -156,6 +163,7 @@ impl RolloutWait {
             RolloutWait::Gate(_) => "gate",
             RolloutWait::Provider(_) => "provider",
             RolloutWait::Replica(_) => "replica",
+            RolloutWait::Hook(_) => "hook",
             RolloutWait::Misconfigured(_) => "misconfigured",
         }
     }
@@ -173,6 +181,7 @@ impl RolloutWait {
             | RolloutWait::Gate(_)
             | RolloutWait::Provider(_)
             | RolloutWait::Misconfigured(_)
+            | RolloutWait::Hook(_)
             | RolloutWait::Replica(_) => String::new(),
         }
     }
@@ -189,6 +198,7 @@ impl RolloutWait {
             | RolloutWait::Soak(_)
             | RolloutWait::Provider(_)
             | RolloutWait::Misconfigured(_)
+            | RolloutWait::Hook(_)
             | RolloutWait::Replica(_)
             | RolloutWait::Gate(_) => self.to_string(),
         }
@@ -212,6 +222,7 @@ impl fmt::Display for RolloutWait {
                 write!(f, "waits for the full replica on Azure, because {why}")
             }
             RolloutWait::Misconfigured(why) => write!(f, "cannot start, because {why}"),
+            RolloutWait::Hook(command) => write!(f, "waits for hook `{command}`"),
             RolloutWait::Gate(why) => write!(f, "waits, because {why}"),
         }
     }

@@ -69,6 +69,9 @@ pub fn of_rollout(rollout: &Rollout, wait: Option<&RolloutWait>) -> StatusSummar
         let reason = rollout.reason.clone().unwrap_or_default();
         return of_rollout_phase(shown_phase(rollout), reason);
     };
+    if let RolloutWait::Hook(_) = wait {
+        return of_rollout_phase(shown_phase(rollout), wait.to_string());
+    }
     let (state, level) = match wait {
         RolloutWait::Failure(_) | RolloutWait::Held(_) => ("paused", StatusLevel::Warning),
         RolloutWait::Approval { .. } => ("awaiting_approval", StatusLevel::Warning),

@@ -14,7 +14,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BatchAction, BatchOrder, BatchOutput, CopyRemoval, NamedImage, RunOrigin, SourceOutput,
+    BatchAction, BatchOrder, BatchOutput, CommandEnd, CommandOrder, CommandTask, CopyRemoval,
+    NamedImage, RunOrigin, SourceOutput,
 };
 use crate::azure::route::FastCopies;
 use crate::bake::{BakedImage, CachedLayer, ScanResult, TrustScope};
@@ -166,7 +167,7 @@ work_kinds! {
         logs_steps: false,
         needs_store: true,
     },
-    /// Replaces or restarts instances.
+    /// Replaces or restarts instances, or runs a command in a temporary one.
     Batch => KindPolicy {
         capability: "batch",
         feature: None,
@@ -212,6 +213,9 @@ pub enum TaskKind {
     Unpublish(Box<CopyRemoval>),
     /// Completes the full replica in a region. Since [`Feature::FastCopies`].
     Replicate(Option<RegionName>),
+    /// One stage of a command in a temporary instance. It needs the capability that changes
+    /// instances. Since [`Feature::FleetCommands`].
+    Command(Box<CommandTask>),
 }
 
 impl TaskKind {
@@ -224,7 +228,7 @@ impl TaskKind {
             TaskKind::Publish(_) | TaskKind::Replicate(_) | TaskKind::Unpublish(_) => {
                 WorkKind::Publish
             }
-            TaskKind::Batch(_) => WorkKind::Batch,
+            TaskKind::Batch(_) | TaskKind::Command(_) => WorkKind::Batch,
         }
     }
 
@@ -246,6 +250,7 @@ impl TaskKind {
             }
             TaskKind::Publish(Some(region)) => region.to_string(),
             TaskKind::Unpublish(removal) => format!("delete the copies of {}", removal.version),
+            TaskKind::Command(task) => task.title(),
             TaskKind::Replicate(None) => "full replica".to_owned(),
             TaskKind::Replicate(Some(region)) => format!("{region}, full replica"),
             TaskKind::Batch(order) if order.is_teardown() => {
@@ -272,7 +277,8 @@ impl TaskKind {
             | TaskKind::Test
             | TaskKind::Publish(_)
             | TaskKind::Replicate(_)
-            | TaskKind::Unpublish(_) => None,
+            | TaskKind::Unpublish(_)
+            | TaskKind::Command(_) => None,
         }
     }
 }
@@ -382,6 +388,8 @@ pub enum WorkOrder {
         /// The image has no version and no open run, so its empty definitions are deleted too.
         is_image_gone: bool,
     },
+    /// Create an instance for a command, run the command, or delete the instance.
+    Command(Box<CommandOrder>),
 }
 
 impl WorkOrder {
@@ -392,7 +400,7 @@ impl WorkOrder {
             WorkOrder::Bake { .. } => WorkKind::Bake,
             WorkOrder::Test { .. } => WorkKind::Test,
             WorkOrder::Publish { .. } | WorkOrder::Unpublish { .. } => WorkKind::Publish,
-            WorkOrder::Batch { .. } => WorkKind::Batch,
+            WorkOrder::Batch { .. } | WorkOrder::Command(_) => WorkKind::Batch,
         }
     }
 
@@ -414,6 +422,7 @@ impl WorkOrder {
             WorkOrder::Test { .. }
             | WorkOrder::Publish { .. }
             | WorkOrder::Batch { .. }
+            | WorkOrder::Command(_)
             | WorkOrder::Unpublish { .. } => Vec::new(),
         }
     }
@@ -422,6 +431,7 @@ impl WorkOrder {
     pub fn settings(&self) -> Option<&ReleaseSettings> {
         match self {
             WorkOrder::Batch { settings, .. } => settings.as_deref(),
+            WorkOrder::Command(order) => order.settings.as_ref(),
             WorkOrder::Source { .. }
             | WorkOrder::Bake { .. }
             | WorkOrder::Test { .. }
@@ -437,6 +447,7 @@ impl WorkOrder {
             WorkOrder::Source { .. }
             | WorkOrder::Publish { .. }
             | WorkOrder::Batch { .. }
+            | WorkOrder::Command(_)
             | WorkOrder::Unpublish { .. } => &[],
         }
     }
@@ -459,6 +470,10 @@ impl WorkOrder {
             WorkOrder::Batch { image, good, .. } => {
                 let images = image.iter().chain(good);
                 images.flat_map(DeployImage::artifacts).collect()
+            }
+            WorkOrder::Command(order) => {
+                let image = order.image.iter();
+                image.flat_map(DeployImage::artifacts).collect()
             }
         };
         let named = self.named_images().iter();
@@ -489,6 +504,8 @@ pub enum WorkOutput {
     Batch(BatchOutput),
     /// The output of a publish task that has only started the full replica.
     Replicating(FastCopies),
+    /// The output of a command's task. Only the stage that runs the command reports its end.
+    Command(Option<CommandEnd>),
 }
 
 impl WorkOutput {
@@ -499,7 +516,7 @@ impl WorkOutput {
             WorkOutput::Baked(_) => WorkKind::Bake,
             WorkOutput::Tested(_) | WorkOutput::Scanned(_) => WorkKind::Test,
             WorkOutput::Published | WorkOutput::Replicating(_) => WorkKind::Publish,
-            WorkOutput::Batch(_) => WorkKind::Batch,
+            WorkOutput::Batch(_) | WorkOutput::Command(_) => WorkKind::Batch,
         }
     }
 
@@ -515,6 +532,7 @@ impl WorkOutput {
             WorkOutput::Tested(_)
             | WorkOutput::Published
             | WorkOutput::Replicating(_)
+            | WorkOutput::Command(_)
             | WorkOutput::Batch(_) => Vec::new(),
         }
     }

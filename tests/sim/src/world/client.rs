@@ -223,6 +223,8 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
         metrics: None,
         local: None,
         rollout: None,
+        hooks: super::commands::hooks(plan),
+        jobs: super::commands::jobs(plan),
     };
     if plan.scales() && number == TEAMS - 1 {
         crate::load::make_scalable(&mut fleet);

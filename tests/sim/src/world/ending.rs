@@ -38,6 +38,9 @@ pub fn check_converged(world: &World) -> Wrong {
     if let Some((task, _)) = tasks.find(|(_, task)| !awaits_its_turn(task)) {
         return Some(format!("{task} is left over"));
     }
+    if let Some(execution) = world.temporary.keys().next() {
+        return Some(format!("the instance of {execution} is left over"));
+    }
     if world.clients.iter().any(|client| !client.idle()) {
         return Some("a client waits for an answer".to_owned());
     }

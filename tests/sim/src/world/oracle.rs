@@ -240,6 +240,9 @@ impl World {
             .leases
             .applied(now, request, applied, self.oracle.ledger());
         self.record_violation(wrong);
+        let ledger = self.oracle.ledger();
+        let wrong = self.checks.commands.applied(ledger, request, applied);
+        self.record_violation(wrong);
         let wrong = self.checks.steps.applied(request, applied);
         self.record_violation(wrong);
         let wrong = self.checks.submissions.applied(request, applied);

@@ -209,6 +209,9 @@ impl World {
             return;
         };
         match job {
+            Job::Plain(assignment) if matches!(assignment.work, WorkOrder::Command(_)) => {
+                self.command(worker, token, assignment);
+            }
             Job::Plain(assignment) => {
                 let outcome = self.plain_outcome(&assignment);
                 self.finish_work(worker, token, outcome);
@@ -225,6 +228,19 @@ impl World {
                 again,
             } => self.batch(worker, token, job, seen, calls, again),
         }
+    }
+
+    fn command(&mut self, worker: usize, token: LeaseToken, assignment: Box<TaskAssignment>) {
+        let WorkOrder::Command(order) = &assignment.work else {
+            return;
+        };
+        if let Some(outcome) = self.command_step(worker, token, order) {
+            return self.finish_work(worker, token, outcome);
+        }
+        if let Some(running) = self.workers[worker].running.as_mut() {
+            running.jobs.insert(token, Job::Plain(assignment));
+        }
+        self.work_at(worker, token, 3 * POLL);
     }
 
     fn finish_work(&mut self, worker: usize, token: LeaseToken, outcome: AttemptOutcome) {
@@ -293,6 +309,9 @@ impl World {
                 if self.plan.expires() && self.oracle.ledger().has(Feature::VersionExpiry) {
                     pipeline.publish.keep = Some(1);
                 }
+                if self.plan.runs_commands() {
+                    super::commands::add_commands(&mut pipeline);
+                }
                 if assignment.token.as_u64().is_multiple_of(TRESPASS_EVERY) {
                     self.use_foreign_names(&mut pipeline);
                 }
@@ -318,7 +337,7 @@ impl World {
                 self.publish(run, region.to_owned(), &azure.mode)
             }
             WorkOrder::Unpublish { .. } => WorkOutput::Published,
-            WorkOrder::Bake { .. } | WorkOrder::Batch { .. } => {
+            WorkOrder::Bake { .. } | WorkOrder::Batch { .. } | WorkOrder::Command(_) => {
                 return AttemptOutcome::Errored {
                     reason: "this is no plain work".to_owned(),
                 };

@@ -202,7 +202,9 @@ pub(in crate::ledger) fn task_succeeded(
             }
             StageOutput::Nothing
         }
-        WorkOutput::Tested(_) | WorkOutput::Batch(_) => StageOutput::Nothing,
+        WorkOutput::Tested(_) | WorkOutput::Batch(_) | WorkOutput::Command(_) => {
+            StageOutput::Nothing
+        }
     };
     open_run(ledger, id).stages[position].state = StageState::Succeeded(output);
     start_ready_stages(ledger, cx, id, None);

@@ -564,6 +564,7 @@ fn everything() -> World {
         image: name("tool"),
         numbers: BTreeSet::from([1]),
     });
+    hooks::run_commands(&mut world);
     world
 }
 

@@ -283,6 +283,12 @@ impl World {
         if let Some((team, name)) = secret.filter(|_| newest && rng.chance(100)) {
             return (role, Command::DeleteSecret { team, name });
         }
+        if plan.runs_commands()
+            && rng.chance(350)
+            && let Some(command) = crate::world::commands::user_command(rng, self.oracle.ledger())
+        {
+            return (role, command);
+        }
         // A random fleet is almost never both deployed and idle.
         let ledger = self.oracle.ledger();
         let mut fleets = ledger.fleets().iter();

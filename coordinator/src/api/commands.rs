@@ -1,0 +1,204 @@
+//! The methods of `Fleets` for hooks, jobs and manual commands.
+
+use oast_model::ids::{ExecutionId, RolloutId};
+use oast_model::ledger::{
+    Command, CommandExecution, CommandReply, CommandStart, ExecutionCause, FleetRecord, Ledger,
+};
+use oast_model::names::FleetName;
+use oast_model::principal::AccessVerb;
+use oast_model::task::{CommandEnd, CommandStage, InstanceCommand, Task};
+use oast_model::time::Timestamp;
+use oast_model::units::TimeSpan;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::auth::ApiCaller;
+use super::fleets::find_fleet;
+use super::logs::LogSource;
+use super::runs::{parse, reason, request_id, request_id_reused};
+use super::{ApiService, ResponseStream, convert, status};
+
+impl ApiService {
+    /// Starts a user's command on a fleet's good release.
+    pub(super) async fn start_command(
+        &self,
+        caller: &ApiCaller,
+        asked: v1::RunCommandRequest,
+    ) -> Result<v1::CommandExecution, Status> {
+        let id = request_id(&asked.request_id)?;
+        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let view = self.farm.read().await?;
+        let fleet = find_fleet(&view, &name, caller)?;
+        let name = fleet.spec.name.clone();
+        let command = match (asked.command.is_empty(), asked.argv.as_slice()) {
+            (false, []) => InstanceCommand::Named(asked.command),
+            (true, [word]) if has_command(&view, fleet, word) => {
+                InstanceCommand::Named(word.clone())
+            }
+            (true, [_, ..]) => InstanceCommand::Argv(asked.argv),
+            _ => {
+                return Err(status::invalid(
+                    "command",
+                    "give either a command or `argv`",
+                ));
+            }
+        };
+        let start = CommandStart::Manual {
+            command,
+            timeout: (asked.timeout_ms > 0).then(|| TimeSpan::from_millis(asked.timeout_ms)),
+            reason: reason(asked.reason)?,
+        };
+        let fleet = name.clone();
+        let written = self.write(caller, id, Command::StartCommand { fleet, start });
+        let CommandReply::Task(task) = written.await?.answer else {
+            return Err(request_id_reused());
+        };
+        self.read_execution(caller, &name, ExecutionId(task.seq))
+            .await
+    }
+
+    /// Stops a command by deleting its instance.
+    pub(super) async fn stop_command(
+        &self,
+        caller: &ApiCaller,
+        asked: v1::CancelCommandRequest,
+    ) -> Result<v1::CommandExecution, Status> {
+        let id = request_id(&asked.request_id)?;
+        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let view = self.farm.read().await?;
+        let name = find_fleet(&view, &name, caller)?.spec.name.clone();
+        let execution = parse("execution", &asked.execution)?;
+        let command = Command::CancelCommand {
+            fleet: name.clone(),
+            execution,
+            reason: reason(asked.reason)?,
+        };
+        self.write(caller, id, command).await?;
+        self.read_execution(caller, &name, execution).await
+    }
+
+    async fn read_execution(
+        &self,
+        caller: &ApiCaller,
+        fleet: &FleetName,
+        id: ExecutionId,
+    ) -> Result<v1::CommandExecution, Status> {
+        let view = self.farm.read().await?;
+        let fleet = find_fleet(&view, fleet, caller)?;
+        let found = fleet.commands.get(id);
+        let found = found.ok_or_else(|| status::not_found("execution", id))?;
+        Ok(execution(&view, fleet, found))
+    }
+
+    /// A fleet's jobs, and the executions that it remembers.
+    pub(super) async fn commands_of(
+        &self,
+        caller: &ApiCaller,
+        asked: &v1::ListCommandsRequest,
+    ) -> Result<v1::ListCommandsResponse, Status> {
+        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let view = self.read_ledger(caller).await?;
+        let fleet = find_fleet(&view, &name, caller)?;
+        let executions = fleet.commands.executions.iter().rev();
+        Ok(v1::ListCommandsResponse {
+            executions: executions.map(|one| execution(&view, fleet, one)).collect(),
+            jobs: jobs(fleet, self.farm.clock().wall()),
+        })
+    }
+
+    /// Streams the log of an execution, or of a rollout's hooks.
+    pub(super) async fn tail_command(
+        &self,
+        caller: &ApiCaller,
+        asked: v1::TailCommandLogRequest,
+    ) -> Result<ResponseStream<v1::LogLines>, Status> {
+        let source = match asked.of.parse::<RolloutId>() {
+            Ok(id) => {
+                self.rollout_record(id, caller).await?;
+                LogSource::Hooks(id)
+            }
+            Err(_) => self.execution_log(caller, parse("of", &asked.of)?).await?,
+        };
+        self.tail(caller, source, &asked.after, asked.follow)
+    }
+
+    async fn execution_log(
+        &self,
+        caller: &ApiCaller,
+        id: ExecutionId,
+    ) -> Result<LogSource, Status> {
+        let view = self.farm.read().await?;
+        let mut fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+        let found = fleets.find_map(|fleet| Some((fleet, fleet.commands.get(id)?)));
+        let found = found.filter(|(fleet, _)| caller.finds("execution", id, &fleet.spec.team));
+        let (fleet, execution) = found.ok_or_else(|| status::not_found("execution", id))?;
+        if execution.command.name().is_none() {
+            // An administrator's own program may print anything that the release can reach.
+            caller.may(AccessVerb::Manage, Some(&fleet.spec.team))?;
+        }
+        Ok(LogSource::Execution(fleet.spec.name.clone(), id))
+    }
+}
+
+fn has_command(view: &Ledger, fleet: &FleetRecord, name: &str) -> bool {
+    let good = fleet.good.as_ref();
+    good.is_some_and(|good| view.command_of(good, name).is_ok())
+}
+
+fn jobs(fleet: &FleetRecord, now: Timestamp) -> Vec<v1::ScheduledJob> {
+    let jobs = fleet.commands.jobs.iter().map(|(command, state)| {
+        let next = state.next_due();
+        let is_due = next.is_some_and(|next| next <= now);
+        let crons = state.crons.iter();
+        v1::ScheduledJob {
+            command: command.clone(),
+            schedules: crons.map(|(cron, zone)| format!("{cron} {zone}")).collect(),
+            next_at_ms: next.map_or(0, Timestamp::as_millis),
+            waiting: (fleet.job_obstacle(command))
+                .filter(|_| is_due)
+                .unwrap_or_default(),
+        }
+    });
+    jobs.collect()
+}
+
+fn execution(view: &Ledger, fleet: &FleetRecord, one: &CommandExecution) -> v1::CommandExecution {
+    let (rollout, requested_by) = match &one.cause {
+        ExecutionCause::Hook { rollout, .. } => (rollout.to_string(), String::new()),
+        ExecutionCause::Job => Default::default(),
+        ExecutionCause::Manual(user) => (String::new(), user.clone()),
+    };
+    let task = one.task().and_then(|id| view.tasks().get(&id));
+    v1::CommandExecution {
+        id: one.id.to_string(),
+        fleet: fleet.spec.name.to_string(),
+        command: one.command.to_string(),
+        cause: one.cause.as_str().to_owned(),
+        rollout,
+        requested_by,
+        release: one.release.to_string(),
+        state: one.state().to_owned(),
+        ended: one.ended.is_some(),
+        reason: one.end().map(convert::command_failure).unwrap_or_default(),
+        exit_code: one.end().and_then(CommandEnd::exit_code),
+        created_at_ms: one.created_at.as_millis(),
+        ended_at_ms: one.ended.as_ref().map_or(0, |(at, _)| at.as_millis()),
+        has_instance: one.stage.is_some(),
+        note: task.map(|task| note(one, task)).unwrap_or_default(),
+    }
+}
+
+/// What delays an execution's open task.
+fn note(execution: &CommandExecution, task: &Task) -> String {
+    let errored = task.attempts.iter().rev().find(|attempt| attempt.errored);
+    let error = errored.and_then(|attempt| attempt.ended.as_ref());
+    match (execution.stage, error) {
+        (Some(CommandStage::Remove), Some((_, why))) => {
+            format!("its instance is not deleted yet: {why}")
+        }
+        (Some(CommandStage::Remove), None) => "its instance is being deleted".to_owned(),
+        (_, Some((_, why))) => format!("an attempt ended with an error: {why}"),
+        (_, None) if task.token().is_none() => "waits for a worker".to_owned(),
+        (_, None) => String::new(),
+    }
+}

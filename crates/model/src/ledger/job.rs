@@ -1,0 +1,107 @@
+//! Jobs: executions that a fleet's schedules start on its good release.
+//!
+//! A job is due once a time of its schedule lies after [`JobState::since`]. Starting it moves that
+//! mark to the present, so one execution stands in for any number of missed ones.
+
+use serde::{Deserialize, Serialize};
+
+use super::execution::{self, ExecutionCause, TEMPORARY_INSTANCES_MAX};
+use super::rollout_control::revoked;
+use super::{ApplyContext, CommandRejection, FleetRecord, Ledger};
+use crate::names::FleetName;
+use crate::pipeline::{APP_COMMAND_TIMEOUT, cron};
+use crate::task::InstanceCommand;
+use crate::time::Timestamp;
+
+/// The schedule of one command. Several entries of `jobs` can name it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JobState {
+    /// Each cron expression with its time zone.
+    pub crons: Vec<(String, String)>,
+    /// When it was last started, or when its schedule was declared.
+    pub since: Timestamp,
+}
+
+impl JobState {
+    /// The time from which the job is due.
+    pub fn next_due(&self) -> Option<Timestamp> {
+        let times = self.crons.iter().filter_map(|(text, zone)| {
+            let schedule: cron::CronSchedule = text.parse().ok()?;
+            schedule.next_after(self.since, &cron::zone(zone)?)
+        });
+        times.min()
+    }
+}
+
+impl FleetRecord {
+    /// Follows a new declaration. A new or changed schedule has missed nothing.
+    pub(super) fn adopt_jobs(&mut self, now: Timestamp) {
+        let earlier = std::mem::take(&mut self.commands.jobs);
+        for job in &self.spec.jobs {
+            let state = self.commands.jobs.entry(job.command.clone());
+            let state = state.or_insert_with(|| JobState {
+                crons: Vec::new(),
+                since: now,
+            });
+            state.crons.push((job.cron.clone(), job.timezone.clone()));
+        }
+        for (command, before) in earlier {
+            if let Some(state) = self.commands.jobs.get_mut(&command)
+                && state.crons == before.crons
+            {
+                state.since = before.since;
+            }
+        }
+    }
+
+    /// Why a job that is due has to wait.
+    pub fn job_obstacle(&self, command: &str) -> Option<String> {
+        if self.deleting {
+            return Some("the fleet is being deleted".to_owned());
+        }
+        if self.good.is_none() {
+            return Some("the fleet has no good release yet".to_owned());
+        }
+        if let Some(other) = self.commands.overlapping(command) {
+            return Some(format!("{} has not ended", other.id));
+        }
+        (self.commands.open().count() >= TEMPORARY_INSTANCES_MAX)
+            .then(|| format!("the fleet has {TEMPORARY_INSTANCES_MAX} temporary instances"))
+    }
+}
+
+/// Starts a job. One that cannot run on the good release is recorded as not started.
+pub(super) fn start(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &FleetName,
+    command: &str,
+    since: Timestamp,
+    now: Timestamp,
+) -> Result<(), CommandRejection> {
+    let fleet = ledger.fleets.get(name).expect("the caller found the fleet");
+    let state = fleet.commands.jobs.get(command);
+    let is_due = state.is_some_and(|state| state.since == since && since < now);
+    let obstacle = match is_due {
+        true => fleet.job_obstacle(command),
+        false => Some("it is not due".to_owned()),
+    };
+    if let Some(obstacle) = obstacle {
+        return Err(CommandRejection::WrongState(format!(
+            "job `{command}` of fleet `{name}` cannot start: {obstacle}"
+        )));
+    }
+    let release = fleet.good_release().expect("its lack is an obstacle");
+    let found = ledger.command_of(&release.version, command);
+    let timeout = found
+        .as_ref()
+        .map_or(APP_COMMAND_TIMEOUT, |one| one.timeout);
+    let problem = found.err().or_else(|| revoked(ledger, &release.version));
+    let named = InstanceCommand::Named(command.to_owned());
+    let requested = execution::request(cx, named, ExecutionCause::Job, release, timeout);
+    let fleet = ledger.fleets.get_mut(name).expect("found above");
+    let state = fleet.commands.jobs.get_mut(command).expect("found above");
+    state.since = now;
+    execution::begin(ledger, cx, name, requested, problem);
+    Ok(())
+}
