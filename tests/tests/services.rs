@@ -3,6 +3,7 @@
 //! [`story`] takes the sample application of [`shop`] through its life, and [`wordpress`] runs
 //! Debian's WordPress in two fleets.
 
+mod baking;
 mod diagnosis;
 mod residue;
 pub(crate) mod shop;
