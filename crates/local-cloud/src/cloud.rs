@@ -478,7 +478,7 @@ impl LocalCloud {
         &mut self,
         operation_id: &str,
         if_match: &str,
-        spec: LocalSetSpec,
+        mut spec: LocalSetSpec,
     ) -> Result<(SetView, bool), CloudError> {
         validate_operation_id(operation_id)?;
         spec.validate()?;
@@ -524,6 +524,11 @@ impl LocalCloud {
         }
         set.ensure_not_deleting()?;
         check_etag(&what, set.record.etag, if_match)?;
+        // Refusing the call would stop repairs and rollbacks too. The examination reports it.
+        let is_forbidden = |address| !self.shared.permits.allows_listener(address);
+        if spec.listen.is_some_and(is_forbidden) {
+            spec.listen = set.record.spec.listen;
+        }
         let must_move = set.must_move(&spec);
         let slot = if must_move {
             self.balancers.acquire(&spec).await?

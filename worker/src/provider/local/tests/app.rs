@@ -148,5 +148,11 @@ async fn forbidden_addresses_are_found_beforehand_and_stay_closed() {
     let options = farm.fake.boots.lock().unwrap()[0].options.clone();
     assert_eq!(options.connect, [(1, "127.0.0.1:6432".to_owned())].into());
     assert_eq!(options.memory, Some(1 << 30));
+    let moved = SetSpec {
+        listen: exposed.listen,
+        ..set
+    };
+    let kept = provider.ensure_set("d", &moved).await.unwrap();
+    assert_eq!(kept.address, None, "an existing set stays where it was");
     farm.end().await;
 }
