@@ -15,6 +15,7 @@ mod names;
 mod people;
 mod policy;
 mod recreated;
+mod releases;
 mod resources;
 mod revoke;
 mod runs;

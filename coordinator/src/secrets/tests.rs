@@ -184,6 +184,11 @@ async fn a_new_farm_needs_no_directory_and_can_change_its_encryption_key() {
     let old = member_with(&member, &path, &[BOOTSTRAP]);
     import(&old).await.unwrap();
     member.secret("db", b"value").await;
+    member.apply(crate::api::tests::FLEET).await.unwrap();
+    let (team, name) = names("db");
+    let scope = SecretScope::Fleet(team, "web-prod".parse().unwrap());
+    let storing = old.prepare_for_fleet(scope, name, b"of the fleet", None);
+    member.lead(storing.await.unwrap()).await;
     let key = key_id(&old);
 
     let both = member_with(&member, &path, &["new", BOOTSTRAP]);
@@ -195,6 +200,11 @@ async fn a_new_farm_needs_no_directory_and_can_change_its_encryption_key() {
     let view = member.farm.read().await.unwrap();
     assert_eq!(new.findings(&view), monitor::SecretFindings::default());
     assert_eq!(value(&new, "db").unwrap(), "value");
+    let (id, encrypted) = view.secret_values().iter().next_back().unwrap();
+    assert_eq!(new.open(id, encrypted).unwrap().expose(), b"of the fleet");
+    let mut other = id.clone();
+    other.scope = SecretScope::Fleet(id.scope.team().clone(), "web-test".parse().unwrap());
+    assert!(new.open(&other, encrypted).is_err());
     assert_eq!(key_id(&new), key);
     assert!(!path.exists());
 }

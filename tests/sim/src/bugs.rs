@@ -73,10 +73,14 @@ pub enum Bug {
     UnfinishedReplica,
     /// An attempt that finds a command's instance gone creates another one.
     RepeatedCommand,
+    /// A batch gets the newest version of a secret instead of that of its release.
+    NewestSecrets,
+    /// The secrets of a fleet are looked up without the fleet.
+    FleetlessSecrets,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 29] = [
+pub const ALL: [Bug; 32] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -107,6 +111,8 @@ pub const ALL: [Bug; 29] = [
     Bug::ExpiredRevertTarget,
     Bug::UnfinishedReplica,
     Bug::RepeatedCommand,
+    Bug::NewestSecrets,
+    Bug::FleetlessSecrets,
 ];
 
 impl Bug {
@@ -143,6 +149,8 @@ impl Bug {
             Bug::ExpiredRevertTarget => "expired-revert-target",
             Bug::UnfinishedReplica => "unfinished-replica",
             Bug::RepeatedCommand => "repeated-command",
+            Bug::NewestSecrets => "newest-secrets",
+            Bug::FleetlessSecrets => "fleetless-secrets",
         }
     }
 
@@ -160,6 +168,7 @@ impl Bug {
             Bug::ExpiredRevertTarget => plan.expires() && plan.starts_current(),
             Bug::UnfinishedReplica => plan.is_on_azure(),
             Bug::RepeatedCommand => plan.runs_commands(),
+            Bug::NewestSecrets | Bug::FleetlessSecrets => plan.has_releases(),
             Bug::TeamlessFleets => plan.shares_names,
             Bug::ApplyResetsSize => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,

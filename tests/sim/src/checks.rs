@@ -12,6 +12,7 @@ pub mod leases;
 pub mod policies;
 pub mod quotas;
 pub mod registers;
+pub mod releases;
 pub mod replicas;
 pub mod revoked;
 pub mod service;
@@ -60,6 +61,8 @@ pub struct Checks {
     pub triggers: triggers::Triggers,
     /// Only small batches start before a full replica exists.
     pub replicas: replicas::Replicas,
+    /// A revision has one content, and its secrets stay in its fleet.
+    pub releases: releases::Releases,
     /// Registers are linearizable.
     pub registers: registers::Registers,
 }

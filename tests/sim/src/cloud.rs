@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use oast_model::digest::Digest;
-use oast_model::fleet::VersionRef;
+use oast_model::fleet::{SettingsRevision, VersionRef};
 use oast_model::ids::{LeaseToken, TaskId};
 use oast_model::names::{FleetName, InstanceName};
 
@@ -49,6 +49,29 @@ impl Quality {
             .find(|quality| quality.disk() == *disk)
             .unwrap_or(Quality::Good)
     }
+}
+
+/// The value of a variable or secret with which no service starts.
+pub const FATAL: &str = "fatal";
+
+/// What the instances have instead of, or as, a guest daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guests {
+    /// They need no release.
+    Absent,
+    /// They wait for a release, and report its revision.
+    Reporting,
+    /// They wait for a release, but only the ledger knows which one they have.
+    Silent,
+}
+
+/// The settings that an instance has accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Delivery {
+    /// Their revision.
+    pub revision: SettingsRevision,
+    /// The fleet's variables, with the values of secrets.
+    pub env: BTreeMap<String, String>,
 }
 
 /// The operation that a call requests.
@@ -118,6 +141,8 @@ struct Instance {
     etag: u64,
     version: VersionRef,
     quality: Quality,
+    /// Accepted once, and lost only with the root.
+    release: Option<Delivery>,
     phase: Phase,
     /// Its service has stopped answering, until its next boot.
     is_hung: bool,
@@ -150,6 +175,8 @@ pub struct Seen {
     pub drained: bool,
     /// Reimages since creation.
     pub replaced: u32,
+    /// The revision of the release that it has accepted.
+    pub revision: Option<SettingsRevision>,
 }
 
 impl Seen {
@@ -169,6 +196,7 @@ pub struct Cloud {
     buried: BTreeSet<String>,
     effects: Vec<Effect>,
     rng: Rng,
+    guests: Guests,
 }
 
 /// The name under which the cloud keeps a fleet's instances.
@@ -181,14 +209,37 @@ fn cloud_name(fleet: &FleetName) -> FleetName {
 
 impl Cloud {
     /// An empty cloud.
-    pub fn new(rng: Rng) -> Cloud {
+    pub fn new(rng: Rng, guests: Guests) -> Cloud {
         Cloud {
             instances: BTreeMap::new(),
             made: 0,
             buried: BTreeSet::new(),
             effects: Vec::new(),
             rng,
+            guests,
         }
+    }
+
+    /// Whether instances report their revision.
+    pub fn reports_revisions(&self) -> bool {
+        self.guests == Guests::Reporting
+    }
+
+    /// Offers a release to a running instance of this version. Returns the release that it has
+    /// afterwards, which is another one if it had accepted one before.
+    pub fn deliver(
+        &mut self,
+        (fleet, name): (&FleetName, &InstanceName),
+        version: &VersionRef,
+        release: &Delivery,
+        now: Micros,
+    ) -> Option<&Delivery> {
+        let instance = self.instances.get_mut(&(cloud_name(fleet), name.clone()))?;
+        let is_up = matches!(instance.phase, Phase::Creating { until } if until <= now);
+        if !is_up || instance.version != *version {
+            return None;
+        }
+        Some(instance.release.get_or_insert_with(|| release.clone()))
     }
 
     /// The accepted calls, in order.
@@ -196,13 +247,18 @@ impl Cloud {
         &self.effects
     }
 
-    fn view(name: &InstanceName, instance: &Instance, now: Micros) -> Seen {
+    fn view(guests: Guests, name: &InstanceName, instance: &Instance, now: Micros) -> Seen {
         let running_since = match instance.phase {
             Phase::Creating { until } if until <= now => Some(until),
             _ => None,
         };
-        let up =
-            !instance.is_hung && running_since.is_some_and(|since| since + HEALTHY_AFTER <= now);
+        let can_start = match &instance.release {
+            Some(release) => !release.env.values().any(|value| value.ends_with(FATAL)),
+            None => guests == Guests::Absent,
+        };
+        let up = can_start
+            && !instance.is_hung
+            && running_since.is_some_and(|since| since + HEALTHY_AFTER <= now);
         Seen {
             name: name.clone(),
             etag: instance.etag,
@@ -214,6 +270,7 @@ impl Cloud {
             draining: instance.draining.is_some(),
             drained: instance.draining.is_some_and(|until| until <= now),
             replaced: instance.replaced,
+            revision: instance.release.as_ref().map(|release| release.revision),
         }
     }
 
@@ -222,14 +279,14 @@ impl Cloud {
         self.instances
             .iter()
             .filter(|((of, _), _)| *of == cloud_name(fleet))
-            .map(|((_, name), instance)| Cloud::view(name, instance, now))
+            .map(|((_, name), instance)| Cloud::view(self.guests, name, instance, now))
             .collect()
     }
 
     /// One instance as it is now.
     pub fn instance(&self, fleet: &FleetName, name: &InstanceName, now: Micros) -> Option<Seen> {
         let instance = self.instances.get(&(cloud_name(fleet), name.clone()))?;
-        Some(Cloud::view(name, instance, now))
+        Some(Cloud::view(self.guests, name, instance, now))
     }
 
     /// Executes a call.
@@ -252,19 +309,20 @@ impl Cloud {
                 etag: self.made << 32 | 1,
                 version: version.clone(),
                 quality: *quality,
+                release: None,
                 phase: Phase::Creating { until: boot },
                 is_hung: false,
                 draining: None,
                 replaced: 0,
                 operations: VecDeque::from([call.operation.clone()]),
             };
-            let seen = Cloud::view(&call.instance, &instance, now);
+            let seen = Cloud::view(self.guests, &call.instance, &instance, now);
             self.instances.insert(key, instance);
             self.record_effect(call, now);
             return Ok(seen);
         };
         if instance.operations.contains(&call.operation) {
-            return Ok(Cloud::view(&call.instance, instance, now));
+            return Ok(Cloud::view(self.guests, &call.instance, instance, now));
         }
         if matches!(call.verb, Verb::Create(..))
             || call.if_match.is_some_and(|etag| etag != instance.etag)
@@ -275,6 +333,7 @@ impl Cloud {
             Verb::Reimage(version, quality) => {
                 instance.version = version.clone();
                 instance.quality = *quality;
+                instance.release = None;
                 instance.replaced += 1;
                 instance.phase = Phase::Creating { until: boot };
             }
@@ -289,7 +348,7 @@ impl Cloud {
             instance.operations.pop_front();
         }
         instance.operations.push_back(call.operation.clone());
-        let seen = Cloud::view(&call.instance, instance, now);
+        let seen = Cloud::view(self.guests, &call.instance, instance, now);
         if call.verb == Verb::Delete
             && let Some(gone) = self.instances.remove(&key)
         {
@@ -337,7 +396,7 @@ impl Cloud {
             .instances
             .iter()
             .filter(|((fleet, name), instance)| {
-                of(fleet) && Cloud::view(name, instance, now).running
+                of(fleet) && Cloud::view(self.guests, name, instance, now).running
             })
             .map(|(key, _)| key.clone())
             .collect();

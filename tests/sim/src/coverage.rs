@@ -15,6 +15,8 @@ pub struct Coverage {
 /// Faults that must have happened for a run of many seeds to mean anything.
 pub const FAULTS: &[&str] = &[
     "member killed",
+    "release delivered",
+    "settings rolled out",
     "member lost power",
     "member lost unsynced writes",
     "member's state damaged",
@@ -208,6 +210,8 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("ForgetLayers", "done"),
     ("ForgetLayers", "unchanged"),
     ("StoreSecret", "revision"),
+    ("ApplyHeld", "revision"),
+    ("DeleteFleetSecret", "wrong state"),
     ("SetSigningKey", "done"),
     ("DeleteSecret", "done"),
     ("DeleteSecret", "not found"),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use oast_model::ledger::{Ledger, ScopedKind, VERSION};
 use oast_replication::consensus::options::RaftOptions;
 
+use crate::cloud::Guests;
 use crate::queue::{MS, Micros, SECOND};
 use crate::rng::Rng;
 
@@ -131,6 +132,20 @@ impl Plan {
     /// Whether the last team's fleets scale with their load.
     pub fn scales(&self) -> bool {
         self.starts_current() && Rng::new(self.seed).fork("scale").chance(500)
+    }
+
+    /// Whether pipelines have `app`, and fleets have settings and secrets.
+    pub fn has_releases(&self) -> bool {
+        self.starts_current() && Rng::new(self.seed).fork("releases").chance(600)
+    }
+
+    /// How instances depend on their release, and whether they report it.
+    pub fn guests(&self) -> Guests {
+        match (self.has_releases(), self.seed.is_multiple_of(3)) {
+            (false, _) => Guests::Absent,
+            (true, true) => Guests::Silent,
+            (true, false) => Guests::Reporting,
+        }
     }
 
     /// What a team calls its object of a kind, such as `fleet`.

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use oast_model::names::TeamName;
 use oast_model::pipeline::{
-    ApiVersion, ApprovalGate, Arch, BakeEngine, BakeSpec, BakeStep, BaseDistribution, BaseImage,
-    BootIn, BootTest, CanaryStep, ConcurrencySpec, CronTrigger, DiskSpec, HttpCheck, OnFailure,
-    Pipeline, PipelineTrigger, PublishSpec, RolloutGate, RolloutSpec, RolloutStrategy, RolloutWave,
-    RunStep, SecretDelivery, SecretUse, StepAction, TestSpec,
+    ApiVersion, AppService, AppSpec, ApprovalGate, Arch, BakeEngine, BakeSpec, BakeStep,
+    BaseDistribution, BaseImage, BootIn, BootTest, CanaryStep, ConcurrencySpec, CronTrigger,
+    DiskSpec, HttpCheck, OnFailure, Pipeline, PipelineTrigger, PublishSpec, RolloutGate,
+    RolloutSpec, RolloutStrategy, RolloutWave, RunStep, SecretDelivery, SecretUse, StepAction,
+    TestSpec,
 };
 use oast_model::task::RunOrigin;
 use oast_model::units::{CountOrPercent, TimeSpan};
@@ -94,6 +95,15 @@ pub fn fetch_step() -> RunStep {
     RunStep {
         secrets: vec![secret],
         ..RunStep::new("fetch --with $KEY")
+    }
+}
+
+/// The application in worlds with releases.
+fn app() -> AppSpec {
+    AppSpec {
+        needs: vec!["DB".to_owned()],
+        services: [("web".to_owned(), AppService::of_command("serve"))].into(),
+        ..AppSpec::default()
     }
 }
 
@@ -311,7 +321,7 @@ impl Recipe {
             team: team.clone(),
             inputs: BTreeMap::new(),
             priority: None,
-            app: None,
+            app: plan.has_releases().then(|| Box::new(app())),
             concurrency: self.test.then(|| ConcurrencySpec {
                 group: "tested".to_owned(),
                 max: 2,

@@ -11,6 +11,7 @@ mod keeping;
 mod operator;
 mod oracle;
 mod reception;
+mod releases;
 mod session;
 mod transport;
 mod webhook;
@@ -135,8 +136,8 @@ impl World {
             members,
             streams: BTreeMap::new(),
             workers,
-            cloud: Cloud::new(root.fork("cloud")),
             temporary: BTreeMap::new(),
+            cloud: Cloud::new(root.fork("cloud"), plan.guests()),
             clients,
             remotes: BTreeMap::new(),
             operator: Operator::new(root.fork("operator")),

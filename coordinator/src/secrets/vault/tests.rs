@@ -239,3 +239,40 @@ async fn a_recreated_team_gets_a_vault_only_with_its_id() {
     mirror.offer(&offered).await;
     assert_eq!(mirror.value("db").as_deref(), Some("old"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tagged_secret_belongs_to_its_fleet_and_never_to_the_team() {
+    let mut mirror = Mirror::at(4).await;
+    mirror.member.apply(crate::api::tests::FLEET).await.unwrap();
+    let tagged = |name: &str, fleet: &str, updated: u64| {
+        let (mut entry, value) = entry(name, updated, "value");
+        entry.tags.insert("oast-fleet".to_owned(), fleet.to_owned());
+        entry.tags.insert("oast-name".to_owned(), "db".to_owned());
+        (entry, value)
+    };
+    let newest = |mirror: &Mirror| {
+        let view = mirror.member.farm.view();
+        let fleet = view.fleets().get("web-prod").unwrap();
+        let secret = fleet.secret(&"db".parse().unwrap())?;
+        Some((secret.record.version, secret.reference.clone()?))
+    };
+    let both = [
+        tagged("prod-db", "web-prod", 7),
+        tagged("lost", "nowhere", 1),
+    ];
+    mirror.offer(&both).await;
+    let first = Some((1, "https://shop.vault.example/secrets/prod-db/7".to_owned()));
+    assert_eq!(newest(&mirror), first);
+    assert!(mirror.member.farm.view().secrets().is_empty());
+    assert!(mirror.status().skipped[0].1.contains("no fleet `nowhere`"));
+
+    // Another leader reads everything once, and adds no version.
+    mirror.sync.copied_to_fleets.clear();
+    mirror.offer(&both).await;
+    assert_eq!(newest(&mirror), first);
+    mirror.offer(&[tagged("prod-db", "web-prod", 8)]).await;
+    assert_eq!(newest(&mirror).unwrap().0, 2);
+    assert!(mirror.member.farm.view().rollouts().is_empty());
+    mirror.offer(&[]).await;
+    assert_eq!(newest(&mirror), None);
+}

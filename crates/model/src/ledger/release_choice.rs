@@ -25,6 +25,7 @@ use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::names::{FleetName, SecretName};
+use crate::pipeline::{AppSpec, OsFamily};
 use crate::release::{
     RELEASE_SECRETS_MAX, ReleaseRef, SettingChange, SettingsMismatch, SettingsProblem,
     SettingsRevision,
@@ -165,19 +166,29 @@ impl<'a> Chooser<'a> {
         self.pinned(plain, SecretAge::Running)
     }
 
-    /// Without the guest daemon, only Azure has a way into an instance: its user data.
+    /// Without the guest daemon, only Azure has a way into an instance: its user data. A Windows
+    /// version can use that without `app`.
     fn takes_settings(&self) -> bool {
         let is_on_azure = self.fleet.spec.provider == ProviderKind::Azure;
         let app = self.ledger.app_of(self.version);
-        app.is_some_and(|app| app.has_daemon() || is_on_azure)
+        app.is_some_and(|app| app.has_daemon() || is_on_azure) || self.is_windows()
+    }
+
+    fn is_windows(&self) -> bool {
+        let record = self.ledger.versions.get(self.version);
+        let disk = record.and_then(|record| record.image.azure.as_ref());
+        disk.is_some_and(|disk| disk.os == OsFamily::Windows)
     }
 
     fn check(&self, content: &RevisionRecord) -> Result<(), SettingsMismatch> {
         if !self.takes_settings() && *content != RevisionRecord::default() {
             return Err(SettingsMismatch::NoApp);
         }
-        let Some(app) = self.ledger.app_of(self.version) else {
-            return Ok(());
+        let no_app = AppSpec::default();
+        let app = match self.ledger.app_of(self.version) {
+            Some(app) => app,
+            None if *content == RevisionRecord::default() => return Ok(()),
+            None => &no_app,
         };
         let missing = app.needs.iter().filter(|name| !content.settings.has(name));
         let missing: Vec<String> = missing.cloned().collect();

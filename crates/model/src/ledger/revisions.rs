@@ -17,6 +17,7 @@ use crate::feature::Feature;
 use crate::fleet::{InstanceView, VersionRef};
 use crate::ids::{RolloutId, TaskId};
 use crate::names::{FleetName, InstanceName, SecretName};
+use crate::pipeline::AppSpec;
 use crate::reason::{EndReason, ReasonCode};
 use crate::release::{ReleaseRef, ReleaseSettings, SettingChange, SettingsRevision};
 use crate::resource::{FleetSettings, SettingValue};
@@ -320,13 +321,18 @@ impl Ledger {
             .map(|((_, revision), record)| (*revision, record))
     }
 
-    /// What an instance of this release receives. `None` if the version has no `app`.
+    /// What an instance of this release receives. `None` if it has neither `app` nor settings.
     pub fn release_settings(
         &self,
         fleet: &FleetName,
         release: &ReleaseRef,
     ) -> Option<ReleaseSettings> {
-        let app = self.app_of(&release.version)?;
+        let no_app = AppSpec::default();
+        let app = match self.app_of(&release.version) {
+            Some(app) => app,
+            None if release.revision.is_none() => return None,
+            None => &no_app,
+        };
         let record = self.revision(fleet, release.revision);
         let (mut secrets, mut references) = (BTreeMap::new(), BTreeMap::new());
         for (name, pinned) in &record.secrets {

@@ -48,6 +48,7 @@ mod policy;
 mod pool;
 mod recorded;
 mod recreated;
+mod releases;
 mod replaced;
 mod requests;
 mod revoked;
@@ -103,6 +104,8 @@ struct World {
     /// The instances that were replaced with their own version, batch by batch.
     replaced: Vec<Vec<InstanceName>>,
     commands: hooks::CommandSite,
+    /// The release that each instance has accepted. It is unhealthy with a variable `FAULT`.
+    accepted: BTreeMap<InstanceName, crate::release::ReleaseSettings>,
 }
 
 fn name<T: std::str::FromStr>(text: &str) -> T
@@ -254,6 +257,7 @@ impl World {
             unhealthy: UnhealthyInstances::default(),
             replaced: Vec::new(),
             commands: hooks::CommandSite::default(),
+            accepted: BTreeMap::new(),
         };
         world.farm(Command::InitFarm {
             name: "test".into(),
@@ -482,7 +486,12 @@ impl World {
             WorkOrder::Command(order) => self.commands.carry_out(&order, &self.seen),
             WorkOrder::Test { .. } => WorkOutput::Tested(Vec::new()),
             WorkOrder::Publish { .. } | WorkOrder::Unpublish { .. } => WorkOutput::Published,
-            WorkOrder::Batch { order, image, .. } => {
+            WorkOrder::Batch {
+                order,
+                image,
+                settings,
+                ..
+            } => {
                 let mut instances = Vec::new();
                 let out: BTreeSet<_> =
                     crate::rollout::unavailable(&fleet(self.total()), &self.seen)
@@ -500,7 +509,7 @@ impl World {
                     self.out_of_service_max = self.out_of_service_max.max(out.len());
                 }
                 if !order.replaces.is_empty() {
-                    self.replaced.push(order.replaces.into_keys().collect());
+                    self.replaced.push(order.replaces.keys().cloned().collect());
                 }
                 for instance in order.instances {
                     let before = self
@@ -518,7 +527,17 @@ impl World {
                             _ => None,
                         }
                     );
-                    let good = version != self.bad || order.action == BatchAction::Hold;
+                    if before != version || order.replaces.contains_key(&instance) {
+                        self.accepted.remove(&instance);
+                    }
+                    if let Some(settings) = settings.as_deref() {
+                        let accepted = self.accepted.entry(instance.clone());
+                        assert_eq!(accepted.or_insert_with(|| settings.clone()), settings);
+                    }
+                    let accepted = self.accepted.get(&instance);
+                    let is_faulty = accepted.is_some_and(|one| one.settings.has("FAULT"));
+                    let good =
+                        (version != self.bad && !is_faulty) || order.action == BatchAction::Hold;
                     let stands_by = order.held || order.action == BatchAction::Hold;
                     if order.action == BatchAction::Remove {
                         self.seen.instances.retain(|seen| seen.name != instance);

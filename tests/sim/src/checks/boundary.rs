@@ -36,6 +36,10 @@ impl Boundary {
 
 /// Checks that a task received only secrets of its team that one of its steps names.
 pub fn check_secrets(assignment: &TaskAssignment) -> Wrong {
+    if assignment.work.settings().is_some() {
+        // It delivers a release, whose secrets `releases::check_owner` checks.
+        return None;
+    }
     let steps = match &assignment.work {
         WorkOrder::Bake { bake, .. } => bake.steps.as_slice(),
         _ => &[],

@@ -11,7 +11,7 @@ use oast_model::names::{FleetName, InstanceName};
 use oast_model::task::{BatchAction, BatchInstance, BatchOrder, BatchOutput};
 
 use crate::bugs::{Bug, planted};
-use crate::cloud::{Call, Quality, Refusal, Seen, Verb};
+use crate::cloud::{Call, Delivery, Quality, Refusal, Seen, Verb};
 use crate::queue::{MS, Micros, SECOND};
 
 /// Maximum concurrent modifications before giving up.
@@ -104,6 +104,8 @@ pub struct BatchJob {
     token: LeaseToken,
     order: BatchOrder,
     image: Option<(VersionRef, Quality)>,
+    /// What instances receive before they can become healthy.
+    pub release: Option<Delivery>,
     gates: u16,
     healthy_deadline: Micros,
     instances: Vec<Replacement>,
@@ -140,6 +142,7 @@ impl BatchJob {
             token,
             order,
             image,
+            release: None,
             gates,
             healthy_deadline,
             instances,
@@ -154,6 +157,18 @@ impl BatchJob {
     /// Names of its instances, in order.
     pub fn names(&self) -> impl Iterator<Item = &InstanceName> {
         self.instances.iter().map(|instance| &instance.name)
+    }
+
+    /// The version and settings to deliver to the instance at `place`, while it is waited for.
+    pub fn delivery(&self, place: usize) -> Option<(&VersionRef, &Delivery)> {
+        let is_awaited = matches!(self.instances[place].stage, Stage::WaitHealthy { .. });
+        let (version, _) = self.image.as_ref().filter(|_| is_awaited)?;
+        Some((version, self.release.as_ref()?))
+    }
+
+    /// Gives the batch up because of the instance at `place`.
+    pub fn give_up(&mut self, place: usize, why: &str) {
+        self.instances[place].stage = Stage::Errored(why.to_owned());
     }
 
     /// What the instance at `place` needs, given what was last seen of it.

@@ -5,6 +5,7 @@
 
 mod odd;
 mod promotion;
+mod settings;
 
 use oast_model::ids::RunId;
 use oast_model::ledger::{
@@ -128,6 +129,7 @@ fn setup(plan: &Plan) -> Vec<Command> {
             commands.push(promotion::declare_production(&mut rng, plan, number));
             commands.push(apply(promotion::fork(plan, number)));
         }
+        commands.extend(settings::first_secrets(plan, number));
         commands.push(apply(repository(plan, number, "main")));
         commands.push(Command::SetSecret {
             team: name(&format!("team-{number}")),
@@ -202,7 +204,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             channel: name("candidate"),
         },
         drift: Default::default(),
-        settings: Default::default(),
+        settings: settings::declared(plan, "info"),
         services: Vec::new(),
         azure: plan.is_on_azure().then(|| {
             Box::new(AzureInstances {
@@ -480,6 +482,10 @@ impl World {
             35..45 if self.plan.promotes => {
                 let (role, command) = self.promotion_command(client);
                 Some(self.task(client, Some(id), role, command, Purpose::Other))
+            }
+            22..35 if self.plan.has_releases() => {
+                let command = self.settings_command(client, &id);
+                Some(self.task(client, Some(id), TeamRole::Admin, command, Purpose::Other))
             }
             0..40 => Some(self.submit(client, &id)),
             40..56 => Some(self.write_register(client, &id)),

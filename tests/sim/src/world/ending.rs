@@ -96,6 +96,9 @@ fn fleets(world: &World) -> Wrong {
         if let Some(requested) = &fleet.requested {
             return Some(format!("{name} was asked for {}", requested.version));
         }
+        if fleet.releases.pending.is_some() {
+            return Some(format!("the applied settings of {name} wait"));
+        }
         let known = ledger.versions().get(good);
         if known.is_none_or(|known| known.revoked.is_some()) {
             // No instance is moved to this version any longer; an operator must choose a better
@@ -112,6 +115,9 @@ fn fleets(world: &World) -> Wrong {
             let wrong = match world.cloud.instance(name, &instance, world.now) {
                 None => "does not exist".to_owned(),
                 Some(seen) if seen.version != *good => format!("runs {}", seen.version),
+                Some(seen) if seen.revision.unwrap_or_default() != fleet.releases.good => {
+                    format!("has the settings {:?}", seen.revision)
+                }
                 Some(seen) if !seen.serves() => "does not serve".to_owned(),
                 Some(_) => continue,
             };

@@ -7,8 +7,10 @@ use std::collections::VecDeque;
 
 use oast_coordinator::state_machine::ArchivedRecord;
 use oast_model::codec;
+use oast_model::ids::RolloutId;
 use oast_model::ledger::{
-    AppliedCommand, Command, CommandRequest, Ledger, PrunedRecord, RUN, RolloutRecord, RunRecord,
+    AppliedCommand, Command, CommandRequest, Ledger, PrunedRecord, RUN, Rollout, RolloutRecord,
+    RunRecord,
 };
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::{CommandPosition, StateChanges, StateMachine as _};
@@ -265,6 +267,11 @@ impl World {
         let ledger = self.oracle.ledger();
         self.checks.service.applied(ledger, request, applied);
         self.checks.effects.applied(ledger);
+        self.checks.releases.applied(ledger, applied);
+        let started = ledger.rollouts().get(&RolloutId(applied.seq));
+        if started.is_some_and(Rollout::changes_only_settings) {
+            self.coverage.fault("settings rolled out");
+        }
         if matches!(
             (&request.command, &applied.result),
             (Command::ExpireLease { .. }, Ok(_))

@@ -7,7 +7,7 @@ use oast_model::bake::{BakedImage, CachedLayer};
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
 use oast_model::fleet::{
-    FleetWatch, GateOutcome, GateReading, InstanceState, InstanceView, ObservedFleet,
+    FleetWatch, GateOutcome, GateReading, GuestReport, InstanceState, InstanceView, ObservedFleet,
 };
 use oast_model::ids::{LeaseToken, RunId};
 use oast_model::ledger::Ledger;
@@ -27,7 +27,7 @@ use crate::queue::{MS, Micros, SECOND};
 use crate::recipe::{NO_FILE, Recipe, fetch_step};
 use crate::worker::batch::{BatchJob, Want};
 use crate::worker::{Job, Link};
-use crate::world::World;
+use crate::world::{World, releases};
 
 /// One in this many source tasks finds a pipeline that names another team's objects.
 const TRESPASS_EVERY: u64 = 23;
@@ -54,6 +54,7 @@ pub fn with_secrets(ledger: &Ledger, mut assignment: TaskAssignment) -> TaskAssi
         });
         assignment.secrets.extend(value);
     }
+    releases::add_secrets(ledger, &mut assignment);
     assignment
 }
 
@@ -78,7 +79,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
             measured: "asked".to_owned(),
         }
     });
-    let instances: Vec<InstanceView> = seen.iter().map(view).collect();
+    let instances: Vec<InstanceView> = seen.iter().map(|seen| view(cloud, seen)).collect();
     ObservedFleet {
         readings: readings.collect(),
         probed: watch
@@ -93,7 +94,7 @@ pub fn observation(cloud: &Cloud, watch: &FleetWatch, now: Micros) -> ObservedFl
     }
 }
 
-fn view(seen: &Seen) -> InstanceView {
+fn view(cloud: &Cloud, seen: &Seen) -> InstanceView {
     InstanceView {
         name: seen.name.clone(),
         version: Some(seen.version.clone()),
@@ -110,7 +111,10 @@ fn view(seen: &Seen) -> InstanceView {
         zone: None,
         protected: None,
         logs: Default::default(),
-        guest: None,
+        guest: (cloud.reports_revisions() && seen.running).then(|| GuestReport {
+            revision: seen.revision.map(|revision| revision.0),
+            ..GuestReport::default()
+        }),
     }
 }
 
@@ -120,6 +124,7 @@ impl World {
         let token = assignment.token;
         self.record_violation(boundary::check_secrets(&assignment));
         self.record_violation(self.checks.replicas.check_batch(&assignment.work));
+        let release = self.release_of(&assignment);
         let longest = match &assignment.work {
             WorkOrder::Publish { azure, .. } if azure.mode == PublishMode::Replica => REPLICA_MAX,
             WorkOrder::Batch {
@@ -159,7 +164,7 @@ impl World {
                 // The default deadline is longer than the whole simulation.
                 let deadline = healthy_deadline.duration().as_micros() as Micros;
                 let deadline = deadline.min(HEALTHY_MAX);
-                let job = BatchJob::new(
+                let mut job = BatchJob::new(
                     assignment.task,
                     token,
                     order.clone(),
@@ -167,6 +172,7 @@ impl World {
                     gates,
                     deadline,
                 );
+                job.release = release;
                 let seen = order
                     .instances
                     .iter()
@@ -501,6 +507,9 @@ impl World {
         let names: Vec<_> = job.names().cloned().collect();
         let reaches = !self.net.is_cut(Place::Worker(worker), Place::Cloud)
             && !self.net.is_cut(Place::Cloud, Place::Worker(worker));
+        if reaches && self.permitted(worker, token).is_some() {
+            self.deliver_release(&mut job);
+        }
         for (place, name) in names.iter().enumerate() {
             if let Want::Call(_) = job.poll(place, seen[place].as_ref(), now) {
                 again.insert(place, now);

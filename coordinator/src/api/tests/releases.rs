@@ -1,0 +1,168 @@
+//! Settings and the secrets of fleets through the API.
+
+use oast_model::fleet::ObservedFleet;
+use oast_model::ledger::{Command, CommandReply};
+use oast_proto::v1;
+use tonic::{Code, Status};
+
+use super::group::{PIPELINE, publish_pipeline};
+use super::{ADMIN, FLEET, Member, http, refusal};
+
+const VALUE: &str = "postgres://shop:walnut-7@db";
+
+fn fleet(level: &str) -> String {
+    format!("{FLEET}  settings: {{ env: {{ LOG: {level}, DB: {{ secret: db }} }} }}\n")
+}
+
+async fn set(member: &Member, token: &str, value: &[u8]) -> Result<v1::Secret, Status> {
+    let asked = v1::SetSecretRequest {
+        fleet: "web-prod".into(),
+        name: "db".into(),
+        value: value.to_vec().into(),
+        ..v1::SetSecretRequest::default()
+    };
+    Ok(member
+        .resources(token)
+        .set_secret(asked)
+        .await?
+        .into_inner())
+}
+
+async fn shown(member: &Member) -> v1::Fleet {
+    let asked = v1::GetFleetRequest {
+        fleet: "web-prod".into(),
+    };
+    let fleet = member.fleets(ADMIN).get_fleet(asked).await;
+    fleet.unwrap().into_inner()
+}
+
+/// A farm whose fleet has the good release `web:1+1`.
+async fn serving() -> Member {
+    let member = Member::with_two_teams().await;
+    let created = member.apply(&fleet("info")).await.unwrap();
+    let advice = "oast secret set db --fleet web-prod";
+    assert!(created.settings_notes.concat().contains(advice));
+    set(&member, ADMIN, VALUE.as_bytes()).await.unwrap();
+    let app = "app: { needs: [DB], services: { web: { command: serve } } }\n";
+    publish_pipeline(&member, 'a', b"disk", &format!("{PIPELINE}{app}")).await;
+    let conclude = Command::ConcludeRollout {
+        rollout: shown(&member).await.active_rollout.parse().unwrap(),
+        debt: Vec::new(),
+        skipped: Vec::new(),
+    };
+    member.lead(conclude).await;
+    *member.eye.seen.lock().unwrap() = Some(ObservedFleet::default());
+    member
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_held() {
+    let member = serving().await;
+    let unfit = fleet("debug").replace("DB:", "DSN:");
+    let refused = member.apply_as(ADMIN, &unfit, -1, true).await.unwrap_err();
+    assert!(refused.message().contains("needs `DB`"), "{refused:?}");
+
+    let tried = member.apply_as(ADMIN, &fleet("debug"), -1, true).await;
+    let plan = tried.unwrap().plan.unwrap();
+    let start = "web-prod: web:1+1 -> web:1+2, 3 instances\n     changes env.LOG\n";
+    assert!(plan.text.starts_with(start), "{}", plan.text);
+
+    let asked = v1::ApplyResourceRequest {
+        document: fleet("warn"),
+        expected_revision: -1,
+        hold: true,
+        ..v1::ApplyResourceRequest::default()
+    };
+    let held = member.resources(ADMIN).apply_resource(asked).await.unwrap();
+    let held = held.into_inner();
+    assert_eq!(held.rollout, "");
+    let advice = "oast rollout start web-prod web:1";
+    assert!(held.settings_notes.concat().contains(advice), "{held:?}");
+    assert_eq!(
+        shown(&member).await.unreleased_settings,
+        ["changes env.LOG"]
+    );
+
+    let applied = member.apply(&fleet("debug")).await.unwrap();
+    let now = shown(&member).await;
+    assert_eq!(now.active_rollout, applied.rollout);
+    assert_eq!((now.good_revision, now.target_revision), (1, 2));
+    let token = format!("Bearer {ADMIN}");
+    let path = format!("/rollouts/{}", applied.rollout);
+    let (_, page) = http(&member, "GET", &path, &[("authorization", &token)], "").await;
+    assert!(
+        page.contains("web:1+2") && page.contains("changes env.LOG"),
+        "{page}"
+    );
+
+    let queued = member.apply(&fleet("error")).await.unwrap();
+    assert!(queued.settings_notes.concat().contains("has ended"));
+    assert!(queued.rollout.is_empty() && shown(&member).await.settings_queued);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fleets_secret_is_stored_encrypted_and_reaches_only_the_lease_of_its_release() {
+    let member = serving().await;
+    let operator = member.token("deployer", "operator", "payments").await;
+    let stranger = member.token("other", "admin", "ads").await;
+    let denied = refusal(set(&member, &operator, b"x").await);
+    assert_eq!(denied.0, Code::PermissionDenied);
+    assert_eq!(
+        refusal(set(&member, &stranger, b"x").await).0,
+        Code::NotFound
+    );
+    for unusable in [&b"a\0b"[..], b"\xff", b""] {
+        let refused = refusal(set(&member, ADMIN, unusable).await);
+        assert_eq!(refused.0, Code::InvalidArgument);
+    }
+    let rotated = set(&member, ADMIN, b"newer").await.unwrap();
+    assert_eq!((rotated.version, rotated.running_version), (2, 1));
+    let now = shown(&member).await;
+    assert_eq!(now.outdated_secrets, ["db"]);
+    assert_eq!(now.active_rollout, "");
+
+    let list = async |token: &str, team: &str, fleet: &str| {
+        let asked = v1::ListSecretsRequest {
+            team: team.into(),
+            fleet: fleet.into(),
+        };
+        member.resources(token).list_secrets(asked).await
+    };
+    let of_team = list(&operator, "payments", "").await.unwrap().into_inner();
+    assert!(of_team.secrets.is_empty());
+    assert_eq!(of_team.fleet_secrets, [rotated]);
+    assert_eq!(
+        refusal(list(&stranger, "", "web-prod").await).0,
+        Code::NotFound
+    );
+
+    // A repair gets the version of the good release.
+    let repair = oast_model::ledger::BeginBatch {
+        fleet: "web-prod".parse().unwrap(),
+        generation: now.generation,
+        rollout: None,
+        instances: vec!["a-0".parse().unwrap()],
+        action: oast_model::task::BatchAction::Deploy("web:1".parse().unwrap()),
+        unavailable: Vec::new(),
+        terms: Default::default(),
+    };
+    let CommandReply::Task(task) = member.lead(Command::BeginBatch(repair)).await else {
+        panic!("no repair");
+    };
+    let grant = Command::GrantLease {
+        task,
+        worker: "w1".parse().unwrap(),
+        incarnation: 1,
+    };
+    let CommandReply::Lease(token) = member.lead(grant).await else {
+        panic!("no lease");
+    };
+    let view = member.farm.read().await.unwrap();
+    let mut assignment = view.assignment(token).unwrap();
+    assert!(member.secrets.fill(&view, &mut assignment).is_empty());
+    assert_eq!(assignment.secrets["db"], VALUE);
+    let stored: Vec<u8> = oast_model::ledger::Ledger::records(&view)
+        .flat_map(|(_, value)| value)
+        .collect();
+    assert!(!String::from_utf8_lossy(&stored).contains("walnut-7"));
+}
