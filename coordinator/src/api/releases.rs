@@ -58,6 +58,7 @@ impl ApiService {
             }
         }
         let plan = forecast(&preview, &seen, &settings.to.of(&request.version), false).ok()?;
+        let plan = plan.with_hooks(view.hooks_for(fleet, request, &settings));
         let frozen = view
             .frozen(name)
             .map(|frozen| format!("it waits while the fleet is frozen {frozen}"));
