@@ -76,7 +76,7 @@ impl FleetSampler {
         let is_due = now >= state.next_refresh;
         state.judge(now, is_due, watch.probe.as_ref(), (view, &increases));
         if let Some(scale) = scale.filter(|scale| scale.prometheus.is_some()) {
-            state.warm = Some(warm_instances(&watch.fleet, scale, view));
+            state.warm = Some(warm_instances(&watch.fleet, scale, view, &state.history));
         }
         if !is_due {
             return false;
@@ -209,11 +209,10 @@ fn warm_instances(
     fleet: &FleetSpec,
     scale: &ScalePolicy,
     view: &ObservedFleet,
+    history: &FigureHistory,
 ) -> InstanceSelection {
-    let is_warm = |view: &&InstanceView| {
-        let figures = view.guest.as_ref().and_then(|guest| guest.figures.as_ref());
-        view.available() && figures.is_none_or(|one| one.uptime_ms >= scale.warmup.as_millis())
-    };
+    let is_warm =
+        |view: &&InstanceView| view.available() && !history.is_warming_up(&view.name, scale);
     InstanceSelection::of(fleet, view.instances.iter().filter(is_warm))
 }
 
@@ -354,7 +353,9 @@ mod tests {
         let fleet = watch().fleet;
         let scale = fleet.scale.as_deref().unwrap();
         let query = scale.prometheus.as_ref().unwrap();
-        let warm = warm_instances(&fleet, scale, &view(3, 0));
+        let (seen, mut history) = (view(3, 0), FigureHistory::default());
+        history.record(Duration::ZERO, &seen, Some(scale));
+        let warm = warm_instances(&fleet, scale, &seen, &history);
         let value = QueriedLoad::Value("12.5".parse().unwrap());
         assert_eq!(ask(Some(server), query, &warm).await, value);
         let request = request.join().unwrap();

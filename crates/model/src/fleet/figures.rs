@@ -8,7 +8,7 @@ use crate::pipeline::Decimal;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstanceFigures {
-    /// The time of the sample, counted from the first start of the services in this boot.
+    /// The time of the sample, counted from the boot.
     pub uptime_ms: u64,
     /// The CPU time that they have used.
     pub cpu_ms: u64,

@@ -31,6 +31,8 @@ struct InstanceTrack {
     replaced: u32,
     /// Its request counters are the last that could be read.
     last: InstanceFigures,
+    /// The uptime at which its services started; zero if that was before the watch began.
+    started_ms: u64,
     advanced_at: Duration,
     /// Uptime and CPU time, since it began to serve and over little more than the window.
     cpu: VecDeque<(u64, u64)>,
@@ -66,6 +68,7 @@ impl FigureHistory {
             let before = known.remove(&view.name);
             let Some((release, figures)) = current_figures(view) else {
                 // The counters go on when the daemon is reached again.
+                let before = before.filter(|_| view.guest.is_some());
                 self.instances
                     .extend(before.map(|track| (view.name.clone(), track)));
                 continue;
@@ -76,14 +79,16 @@ impl FigureHistory {
             };
             let mut track = before.filter(is_same_boot).unwrap_or_else(|| {
                 // What happened before the watch began was counted by an earlier one.
-                let last = match Duration::from_millis(figures.uptime_ms) <= watched {
-                    true => InstanceFigures::default(),
-                    false => figures.clone(),
+                let is_new = Duration::from_millis(figures.uptime_ms) <= watched;
+                let (last, started_ms) = match is_new {
+                    true => (InstanceFigures::default(), figures.uptime_ms),
+                    false => (figures.clone(), 0),
                 };
                 InstanceTrack {
                     release,
                     replaced: view.replaced,
                     last,
+                    started_ms,
                     advanced_at: now,
                     cpu: VecDeque::new(),
                 }
@@ -140,6 +145,12 @@ impl FigureHistory {
         self.releases.iter().map(named).collect()
     }
 
+    /// Whether an instance's services are known to have started within the warm-up.
+    pub fn is_warming_up(&self, instance: &InstanceName, scale: &ScalePolicy) -> bool {
+        let track = self.instances.get(instance);
+        track.is_some_and(|track| !track.is_warm(scale))
+    }
+
     /// The CPU usage of the instances that were sampled for a whole window.
     pub fn cpu_load(&self, scale: &ScalePolicy) -> Option<CpuLoad> {
         let mut load = CpuLoad::default();
@@ -191,12 +202,15 @@ impl InstanceTrack {
         }
     }
 
+    fn is_warm(&self, scale: &ScalePolicy) -> bool {
+        self.last.uptime_ms.saturating_sub(self.started_ms) >= scale.warmup.as_millis()
+    }
+
     /// An instance that has served stays measured while it is unhealthy, because overload may be why.
     fn sample_cpu(&mut self, view: &InstanceView, scale: Option<&ScalePolicy>) {
         let is_measured = view.available() || (!view.healthy && !self.cpu.is_empty());
         let uptime = self.last.uptime_ms;
-        let is_warm = |scale: &&ScalePolicy| uptime >= scale.warmup.as_millis();
-        let Some(scale) = scale.filter(is_warm).filter(|_| is_measured) else {
+        let Some(scale) = scale.filter(|scale| is_measured && self.is_warm(scale)) else {
             return self.cpu.clear();
         };
         let window = scale.window.as_millis();

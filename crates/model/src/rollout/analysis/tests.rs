@@ -342,3 +342,18 @@ fn releases_are_summed_apart_and_cpu_is_measured_after_the_warm_up() {
     };
     assert_eq!(new.requests, Some(counts));
 }
+
+#[test]
+fn the_warm_up_of_a_new_instance_begins_with_its_services_and_not_with_its_boot() {
+    let scale = json!({ "scale_in_after": "10m", "warmup": "2s", "window": "5s" });
+    let scale: ScalePolicy = serde_json::from_value(scale).expect("a policy");
+    let (mut seen, mut history) = (fleet(0), FigureHistory::default());
+    history.record(Duration::ZERO, &ObservedFleet::default(), Some(&scale));
+    figures(&mut seen.instances[0]).uptime_ms = 90_000;
+    let is_warming_up = [100, 101, 102].map(|time| {
+        advance(&mut seen.instances[0], CALM);
+        history.record(Duration::from_secs(time), &seen, Some(&scale));
+        history.is_warming_up(&seen.instances[0].name, &scale)
+    });
+    assert_eq!(is_warming_up, [true, true, false]);
+}
