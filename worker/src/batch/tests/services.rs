@@ -77,6 +77,7 @@ impl AppBench {
                 },
                 services: vec!["queue".to_owned()],
                 secrets: Default::default(),
+                references: Default::default(),
             }));
         }
         batch
