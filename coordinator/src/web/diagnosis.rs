@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::visitor::PageVisitor;
 use super::{ansi, words};
@@ -49,6 +49,9 @@ pub(super) async fn of_rollouts(
 /// A fleet's usage, and its newest failed instances. Both are empty without the guest daemon.
 pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &str) -> [Markup; 2] {
     let found = load_usage(api, visitor, fleet).await;
+    if matches!(&found, Err(status) if status.code() == Code::FailedPrecondition) {
+        return [html! {}, html! {}];
+    }
     let asked = v1::ListEvidenceRequest {
         fleet: fleet.to_owned(),
         ..v1::ListEvidenceRequest::default()
