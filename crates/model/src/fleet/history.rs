@@ -68,7 +68,6 @@ impl FigureHistory {
             let before = known.remove(&view.name);
             let Some((release, figures)) = current_figures(view) else {
                 // The counters go on when the daemon is reached again.
-                let before = before.filter(|_| view.guest.is_some());
                 self.instances
                     .extend(before.map(|track| (view.name.clone(), track)));
                 continue;

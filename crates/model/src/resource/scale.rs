@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::azure::{AzureInstances, OrchestrationMode, UNIFORM_MAX, set_tags};
 use super::fleet::{FleetSpec, INSTANCES_MAX, ScaleSet, WorkerPoolSpec};
-use crate::azure::RESOURCE_TAGS_MAX;
+use crate::azure::rules::RESOURCE_TAGS_MAX;
 use crate::format::*;
 use crate::pipeline::{DECIMAL, Decimal, WindowGate, read_decimal};
 use crate::units::TimeSpan;
