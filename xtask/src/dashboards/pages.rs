@@ -272,6 +272,8 @@ fn rollouts() -> Dashboard {
                         .with_query("sum by (fleet, release) (rate(oast_release_error_lines_total{team=~\"$team\"}[$__rate_interval])) or vector(0)", "{{fleet}} {{release}}"),
                     DashboardPanel::lines("Failed requests", PanelUnit::Ratio, "Share of the requests that failed, for fleets with `metrics`.")
                         .with_query("sum by (fleet, release) (rate(oast_release_request_errors_total{team=~\"$team\"}[$__rate_interval])) / (sum by (fleet, release) (rate(oast_release_requests_total{team=~\"$team\"}[$__rate_interval])) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                    DashboardPanel::lines("Outdated secrets", PanelUnit::Count, "Secrets of each fleet whose newest version is not rolled out.")
+                        .with_query("max by (fleet) (oast_fleet_outdated_secrets{team=~\"$team\"})", "{{fleet}}"),
                     DashboardPanel::lines("Autoscaling", PanelUnit::Count, "Size, demand and maximum of each fleet with `scale`.")
                         .with_query("sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\"} and oast_fleet_max_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} size")
                         .with_query("sum by (fleet) (oast_fleet_demand_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} demand")
