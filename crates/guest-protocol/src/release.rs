@@ -29,6 +29,8 @@ pub struct GuestRelease {
     pub instance: String,
     pub variables: Vec<GuestVariable>,
     pub files: Vec<GuestFile>,
+    /// More texts to mask, such as the password in a secret URL and the encodings of a secret.
+    pub masks: Vec<WireBytes>,
     /// The services to run: all if `None`, and none in an instance for a hook or a job.
     pub services: Option<Vec<String>>,
     /// Must pass in addition to the services being active.

@@ -4,11 +4,17 @@ use std::collections::BTreeMap;
 
 use oast_guest_protocol::{
     GuestCheck, GuestFile, GuestMetricsEndpoint, GuestProbes, GuestRelease, GuestReleaseId,
-    GuestVariable, app,
+    GuestVariable, WireBytes, app,
 };
 use oast_model::release::ReleaseSettings;
 use oast_model::resource::FleetSpec;
 use oast_model::units::TimeSpan;
+
+use crate::secret_forms::SecretForms;
+
+/// The encodings of a large secret would make its release twenty times as large. The daemon masks
+/// every line of the value itself in any case.
+const LONGEST_MASK: usize = 1024;
 
 /// The name under which a daemon reports this release.
 pub fn release_id(settings: &ReleaseSettings) -> GuestReleaseId {
@@ -39,10 +45,21 @@ pub fn release_message(
         content: content.as_bytes().into(),
         secret: resolved.secret_files.contains(name),
     });
+    let secret_env = resolved
+        .secret_env
+        .iter()
+        .filter_map(|name| resolved.env.get(name));
+    let secret_files = resolved
+        .secret_files
+        .iter()
+        .filter_map(|name| resolved.files.get(name));
+    let forms = SecretForms::for_logs(secret_env.chain(secret_files).map(String::as_str));
+    let masks = forms.texts().filter(|text| text.len() <= LONGEST_MASK);
     Ok(GuestRelease {
         id: release_id(settings),
         variables: variables.collect(),
         files: files.collect(),
+        masks: masks.map(WireBytes::from).collect(),
         services: Some(settings.services.clone()),
         ..GuestRelease::default()
     })

@@ -16,6 +16,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-artifacts", &["oast-types"]),
     ("oast-attest", &[]),
     ("oast-guest-protocol", &[]),
+    ("oast-guest", &["oast-guest-protocol"]),
+    ("oast-guest-binary", &[]),
     ("oast-http", &["oast-daemon"]),
     (
         "oast-outbox",

@@ -1,0 +1,139 @@
+//! The commands for a root shell in the instance. Boot tests use them, because they have no farm.
+
+use std::io::{self, Read, Write};
+use std::os::unix::net::UnixStream;
+
+use oast_guest_protocol::{
+    GuestCommand, GuestMode, GuestRelease, GuestReply, GuestRequest, GuestRun, GuestRunOutcome,
+    GuestStatus, ProcessEnd, frame,
+};
+
+use crate::machine::GuestMachine;
+use crate::sys::{self, failed};
+use crate::{process, service};
+
+/// A shell may be ready before the daemon is.
+const CONNECT_TIMEOUT_MS: u64 = 30_000;
+/// The services must stay healthy this long, because a crash at start takes a moment.
+const STEADY_MS: u64 = 1000;
+
+/// The replies to one request.
+struct ControlCall(UnixStream);
+
+impl ControlCall {
+    fn open(machine: &GuestMachine, request: &GuestRequest) -> io::Result<Self> {
+        let deadline_ms = sys::now_ms() + CONNECT_TIMEOUT_MS;
+        let mut socket = loop {
+            match UnixStream::connect(machine.control_socket()) {
+                Err(error)
+                    if error.kind() != io::ErrorKind::PermissionDenied
+                        && sys::now_ms() < deadline_ms =>
+                {
+                    sys::sleep_ms(20);
+                }
+                connected => {
+                    break connected.map_err(failed("reach oast-guest.service as root"))?;
+                }
+            }
+        };
+        frame::write(&mut socket, request)?;
+        Ok(Self(socket))
+    }
+
+    fn next(&mut self) -> io::Result<GuestReply> {
+        match frame::read(&mut self.0, frame::MAX_REPLY)? {
+            GuestReply::Refused(refusal) => Err(io::Error::other(refusal)),
+            reply => Ok(reply),
+        }
+    }
+
+    fn status(&mut self) -> io::Result<GuestStatus> {
+        loop {
+            if let GuestReply::Status(status) = self.next()? {
+                return Ok(*status);
+            }
+        }
+    }
+}
+
+pub(crate) fn status(machine: &GuestMachine) -> io::Result<()> {
+    let status = ControlCall::open(machine, &GuestRequest::Status)?.status()?;
+    writeln!(io::stdout(), "{}", serde_json::to_string_pretty(&status)?)
+}
+
+/// Installs the release in `input`, runs the commands `before`, and then starts the services.
+pub(crate) fn install(machine: &GuestMachine, input: impl Read, before: &[&str]) -> io::Result<()> {
+    let mut json = Vec::new();
+    input
+        .take(frame::MAX_REQUEST as u64)
+        .read_to_end(&mut json)?;
+    let release: Box<GuestRelease> = frame::decode(&json).map_err(failed("read the release"))?;
+    let mode = GuestMode::Stopped;
+    ControlCall::open(machine, &GuestRequest::Install { release, mode })?.status()?;
+    for (index, name) in before.iter().enumerate() {
+        let outcome = run(machine, &format!("before-{index}-{name}"), name)?;
+        if outcome != GuestRunOutcome::Ended(ProcessEnd::Code(0)) {
+            let what = process::describe(&outcome);
+            return Err(io::Error::other(format!("command {name} {what}")));
+        }
+    }
+    let mode = GuestMode::Serving;
+    ControlCall::open(machine, &GuestRequest::SetMode { mode })?
+        .status()
+        .map(drop)
+}
+
+/// The caller's own timeout limits the command.
+fn run(machine: &GuestMachine, operation: &str, name: &str) -> io::Result<GuestRunOutcome> {
+    let request = GuestRequest::Run(GuestRun {
+        operation: operation.to_owned(),
+        command: GuestCommand::Named(name.to_owned()),
+        timeout_ms: u64::MAX,
+        attach_only: false,
+        cancel: false,
+        offset: 0,
+    });
+    let mut call = ControlCall::open(machine, &request)?;
+    loop {
+        match call.next()? {
+            GuestReply::Output { data, .. } => {
+                io::stdout().write_all(&data.0)?;
+                io::stdout().flush()?;
+            }
+            GuestReply::Finished(outcome) => return Ok(outcome),
+            _ => {}
+        }
+    }
+}
+
+/// Succeeds once the instance is healthy. Fails at the first crash, with the service's last lines.
+pub(crate) fn wait(machine: &GuestMachine, seconds: u32) -> io::Result<()> {
+    let deadline_ms = sys::now_ms() + u64::from(seconds) * 1000;
+    let request = GuestRequest::Watch {
+        interval_ms: 500,
+        probes: None,
+    };
+    let mut call = ControlCall::open(machine, &request)?;
+    let mut healthy_since_ms = None;
+    loop {
+        let status = call.status()?;
+        for service in &status.services {
+            if let Some(exit) = &service.last_exit {
+                let mut message = format!("service {} {}", service.name, service::describe(exit));
+                message.extend(exit.lines.iter().flat_map(|line| ["\n  ", line]));
+                return Err(io::Error::other(message));
+            }
+        }
+        let now_ms = sys::now_ms();
+        healthy_since_ms = status.healthy.then(|| healthy_since_ms.unwrap_or(now_ms));
+        match (healthy_since_ms, status.problem) {
+            (Some(since_ms), _) if now_ms >= since_ms + STEADY_MS => return Ok(()),
+            (_, Some(problem)) if now_ms >= deadline_ms => {
+                return Err(io::Error::other(format!(
+                    "not healthy after {seconds} s: {problem}"
+                )));
+            }
+            _ => {}
+        }
+    }
+}

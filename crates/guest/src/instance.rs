@@ -1,0 +1,413 @@
+//! The state that the daemon's threads share, and the changes that requests make to it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+
+use oast_guest_protocol::app::ImageApp;
+use oast_guest_protocol::{
+    GuestCheck, GuestCounters, GuestMode, GuestProbes, GuestRefusal, GuestRefusalKind,
+    GuestRelease, GuestReleaseId, GuestService, GuestStatus, layout,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::account::UserAccount;
+use crate::cgroup::{self, UnitGroup};
+use crate::machine::{GuestMachine, make_directory, replace_file};
+use crate::mask::SecretMask;
+use crate::service::{self, SelectedService, ServiceTally};
+use crate::store::{self, StoredRelease};
+use crate::sys::{self, failed, lock};
+use crate::{settings, systemd};
+
+const TALLY_FILE: &str = "tally";
+const MODIFIED_FILE: &str = "modified";
+
+pub(crate) fn refusal(kind: GuestRefusalKind, message: impl ToString) -> GuestRefusal {
+    let message = message.to_string();
+    GuestRefusal { kind, message }
+}
+
+pub(crate) fn unavailable(error: impl ToString) -> GuestRefusal {
+    refusal(GuestRefusalKind::Unavailable, error)
+}
+
+/// The parts of the release that never change.
+pub(crate) struct InstalledRelease {
+    pub(crate) id: GuestReleaseId,
+    pub(crate) environment: BTreeMap<String, String>,
+    pub(crate) mask: Arc<SecretMask>,
+    pub(crate) ports: Vec<u16>,
+}
+
+/// Everything that is counted since the boot. It is saved in memory for the next daemon.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BootTally {
+    pub(crate) started_ms: u64,
+    pub(crate) started_micros: u64,
+    /// The last entry of the journal that was counted.
+    pub(crate) cursor: Option<String>,
+    pub(crate) services: BTreeMap<String, ServiceTally>,
+    pub(crate) counters: GuestCounters,
+    /// The service's own values at the last scrape, and its restarts at that time.
+    pub(crate) scraped: (GuestCounters, u32),
+}
+
+#[derive(Default)]
+pub(crate) struct InstanceState {
+    pub(crate) installed: Option<Arc<InstalledRelease>>,
+    pub(crate) mode: GuestMode,
+    /// The mode that `services` reflects.
+    pub(crate) applied_mode: Option<GuestMode>,
+    pub(crate) modified: bool,
+    pub(crate) services: Vec<SelectedService>,
+    pub(crate) tally: BootTally,
+    pub(crate) probes: GuestProbes,
+    /// `None` until the check has run against the running services.
+    pub(crate) check: Option<Result<(), String>>,
+    /// `None` until the metrics endpoint was tried.
+    pub(crate) scrape: Option<Result<(), String>>,
+    /// Somebody has read the status since the last scrape.
+    pub(crate) is_scrape_due: bool,
+    /// Why the supervisor cannot do its work.
+    pub(crate) fault: Option<String>,
+    /// The supervisor must look at the units.
+    pub(crate) is_stale: bool,
+    /// Grows whenever more than figures change.
+    pub(crate) generation: u64,
+}
+
+impl InstanceState {
+    /// Why the services that should run do not.
+    pub(crate) fn service_problem(&self) -> Option<String> {
+        if self.installed.is_none() {
+            return Some("the instance has no release yet".to_owned());
+        }
+        if self.mode == GuestMode::Stopped {
+            return Some("the services are stopped".to_owned());
+        }
+        if self.applied_mode != Some(self.mode) {
+            let starting = || "the services are starting".to_owned();
+            return Some(self.fault.clone().unwrap_or_else(starting));
+        }
+        // A crash says more than a service that is merely starting.
+        let problems = self.services.iter().filter_map(|it| {
+            let tally = self.tally.services.get(&it.name)?;
+            Some((tally.restart_ms.is_none(), service::problem(it, tally)?))
+        });
+        problems.min().map(|(_, problem)| problem)
+    }
+
+    /// The check, unless it may concern a service that standby has stopped.
+    pub(crate) fn active_check(&self) -> Option<&GuestCheck> {
+        let ports = &self.installed.as_ref()?.ports;
+        self.probes.check.as_ref().filter(|check| {
+            self.services.iter().all(|it| it.is_wanted)
+                || matches!(check, GuestCheck::Tcp { port } if ports.contains(port))
+        })
+    }
+
+    /// Why the instance is not healthy.
+    pub(crate) fn problem(&self) -> Option<String> {
+        self.service_problem().or_else(|| {
+            self.active_check()?;
+            let pending = || Err("the health check has not run yet".to_owned());
+            self.check.clone().unwrap_or_else(pending).err()
+        })
+    }
+
+    pub(crate) fn mask(&self) -> Arc<SecretMask> {
+        let mask = self.installed.as_ref().map(|it| Arc::clone(&it.mask));
+        mask.unwrap_or_default()
+    }
+}
+
+pub(crate) struct GuestInstance {
+    pub(crate) machine: GuestMachine,
+    pub(crate) app: ImageApp,
+    cpus: u32,
+    memory_total_bytes: u64,
+    state: Mutex<InstanceState>,
+    changed: Condvar,
+    /// What is on the disk. Its lock is taken before that of `state`, and orders all changes.
+    stored: Mutex<Option<StoredRelease>>,
+}
+
+impl GuestInstance {
+    /// Restores the release of an earlier boot or process, or installs that of a boot test.
+    pub(crate) fn open(machine: GuestMachine) -> io::Result<Self> {
+        make_directory(&machine.run(layout::ENABLED_DIR), 0o755)?;
+        let saved = fs::read(machine.run(TALLY_FILE)).unwrap_or_default();
+        let tally = serde_json::from_slice(&saved).unwrap_or_else(|_| BootTally {
+            started_ms: sys::now_ms(),
+            started_micros: sys::wall_micros(),
+            ..BootTally::default()
+        });
+        let instance = Self {
+            app: machine.app()?,
+            cpus: std::thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32),
+            memory_total_bytes: cgroup::memory_total(&machine),
+            state: Mutex::new(InstanceState {
+                modified: machine.state(MODIFIED_FILE).exists(),
+                tally,
+                ..InstanceState::default()
+            }),
+            changed: Condvar::new(),
+            stored: Mutex::new(None),
+            machine,
+        };
+        let stored = store::load(&instance.machine).unwrap_or_else(|error| {
+            // A worker can deliver it again.
+            sys::log(format_args!("<3>The stored release is ignored: {error}."));
+            None
+        });
+        if let Some(stored) = stored {
+            instance.activate(&stored)?;
+            *lock(&instance.stored) = Some(stored);
+        } else if let Ok(json) = fs::read(instance.machine.provided(layout::RELEASE_FILE)) {
+            let release = oast_guest_protocol::frame::decode(&json);
+            let release = release.map_err(failed("read the boot test's release"))?;
+            settings::validate(&instance.app, &release).map_err(io::Error::other)?;
+            let mode = GuestMode::Serving;
+            instance.activate(&StoredRelease { release, mode })?;
+        }
+        Ok(instance)
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, InstanceState> {
+        lock(&self.state)
+    }
+
+    /// Waits for at most `ms` until `ready` holds.
+    pub(crate) fn wait(
+        &self,
+        ms: u64,
+        ready: impl FnMut(&InstanceState) -> bool,
+    ) -> MutexGuard<'_, InstanceState> {
+        sys::wait_until(&self.changed, self.lock(), ms, ready)
+    }
+
+    /// Makes a change and wakes the waiting threads. If `change` returns true, every watcher gets a
+    /// new status.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut InstanceState) -> bool) {
+        let mut state = self.lock();
+        if change(&mut state) {
+            state.generation += 1;
+        }
+        self.changed.notify_all();
+    }
+
+    pub(crate) fn wake_supervisor(&self) {
+        self.update(|state| {
+            state.is_stale = true;
+            false
+        });
+    }
+
+    pub(crate) fn installed(&self) -> Result<Arc<InstalledRelease>, GuestRefusal> {
+        let installed = self.lock().installed.clone();
+        installed.ok_or_else(|| refusal(GuestRefusalKind::NoRelease, "the instance has no release"))
+    }
+
+    pub(crate) fn install(
+        &self,
+        release: GuestRelease,
+        mode: GuestMode,
+    ) -> Result<(), GuestRefusal> {
+        let mut stored = lock(&self.stored);
+        if stored.is_none() && self.installed().is_err() {
+            settings::validate(&self.app, &release)
+                .map_err(|message| refusal(GuestRefusalKind::Invalid, message))?;
+            // Saved first: no service may see a release that a reboot could replace with another.
+            let new = StoredRelease {
+                release: release.clone(),
+                mode,
+            };
+            store::save(&self.machine, &new).map_err(unavailable)?;
+            *stored = Some(new);
+        }
+        if let Some(stored) = stored.as_ref().filter(|_| self.installed().is_err()) {
+            self.activate(stored).map_err(unavailable)?;
+        }
+        let id = &self.installed()?.id;
+        if *id != release.id {
+            let message = format!(
+                "the instance already has {} with settings revision {} of fleet {}",
+                id.version, id.revision, id.fleet
+            );
+            return Err(refusal(GuestRefusalKind::OtherRelease, message));
+        }
+        Ok(())
+    }
+
+    /// Writes the settings, and hands the services to the supervisor.
+    fn activate(&self, StoredRelease { release, mode }: &StoredRelease) -> io::Result<()> {
+        let user = UserAccount::ensure(&self.machine, &self.app.user)?;
+        settings::write(&self.machine, &self.app, release, &user)?;
+        let mut services: Vec<SelectedService> = settings::selected(&self.app, release)
+            .map(|(name, description)| SelectedService {
+                name: name.clone(),
+                unit: description.unit_name(name),
+                description: description.clone(),
+                ..SelectedService::default()
+            })
+            .collect();
+        // The journal knows a hand-written unit only by its main name.
+        for service in services
+            .iter_mut()
+            .filter(|it| it.description.unit.is_some())
+        {
+            let facts = systemd::show(&self.machine, &[&service.unit]).unwrap_or_default();
+            if let Some(facts) = facts.into_iter().find(|facts| !facts.id.is_empty()) {
+                service.unit = facts.id;
+            }
+        }
+        let installed = InstalledRelease {
+            id: release.id.clone(),
+            environment: settings::environment(&self.machine, &self.app, release),
+            mask: Arc::new(SecretMask::of(release)),
+            ports: release.ports.clone(),
+        };
+        self.update(|state| {
+            for service in &services {
+                state
+                    .tally
+                    .services
+                    .entry(service.name.clone())
+                    .or_default();
+            }
+            state.installed = Some(Arc::new(installed));
+            state.services = services;
+            state.mode = *mode;
+            state.probes.check.clone_from(&release.check);
+            state.probes.metrics.clone_from(&release.metrics);
+            state.is_stale = true;
+            true
+        });
+        let GuestReleaseId {
+            version, revision, ..
+        } = &release.id;
+        sys::log(format_args!(
+            "Installed {version} with settings revision {revision}."
+        ));
+        Ok(())
+    }
+
+    pub(crate) fn set_mode(&self, mode: GuestMode) -> Result<(), GuestRefusal> {
+        let mut stored = lock(&self.stored);
+        self.installed()?;
+        self.amend(&mut stored, |stored| stored.mode = mode)?;
+        self.update(|state| {
+            state.is_stale = true;
+            std::mem::replace(&mut state.mode, mode) != mode
+        });
+        Ok(())
+    }
+
+    pub(crate) fn set_probes(&self, probes: GuestProbes) {
+        let mut stored = lock(&self.stored);
+        let saved = self.amend(&mut stored, |stored| {
+            stored.release.check.clone_from(&probes.check);
+            stored.release.metrics.clone_from(&probes.metrics);
+        });
+        if let Err(error) = saved {
+            sys::log(format_args!("<4>The probes are not stored: {error}."));
+        }
+        self.update(|state| {
+            // Changing the check must not take a healthy instance out of rotation before it runs.
+            if state.problem().is_none() {
+                state.check = Some(Ok(()));
+            }
+            if state.probes.metrics != probes.metrics {
+                state.scrape = None;
+            }
+            state.probes = probes;
+            false
+        });
+    }
+
+    fn amend(
+        &self,
+        stored: &mut Option<StoredRelease>,
+        change: impl FnOnce(&mut StoredRelease),
+    ) -> Result<(), GuestRefusal> {
+        if let Some(stored) = stored {
+            let mut changed = stored.clone();
+            change(&mut changed);
+            if changed != *stored {
+                store::save(&self.machine, &changed).map_err(unavailable)?;
+                *stored = changed;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn mark_modified(&self) -> io::Result<()> {
+        let _order = lock(&self.stored);
+        if !self.lock().modified {
+            // A full disk must not keep an operator from getting a shell.
+            let written = make_directory(&self.machine.state(""), 0o700)
+                .and_then(|()| replace_file(&self.machine.state(MODIFIED_FILE), b"", 0o600));
+            self.update(|state| !std::mem::replace(&mut state.modified, true));
+            written?;
+        }
+        Ok(())
+    }
+
+    /// Only the supervisor calls this.
+    pub(crate) fn save_tally(&self) -> io::Result<()> {
+        let json = serde_json::to_vec(&self.lock().tally)?;
+        replace_file(&self.machine.run(TALLY_FILE), &json, 0o600)
+    }
+
+    /// Reads the current figures. Also returns the generation that the status belongs to.
+    pub(crate) fn status(&self) -> (GuestStatus, u64) {
+        let mut guard = self.lock();
+        let state = &mut *guard;
+        let mut services = Vec::new();
+        for service in &state.services {
+            let tally = state
+                .tally
+                .services
+                .entry(service.name.clone())
+                .or_default();
+            let group = UnitGroup::open(&self.machine, &service.control_group);
+            if let Some(reading) = group.as_ref().and_then(UnitGroup::counters) {
+                tally.observe(reading);
+            }
+            services.push(GuestService {
+                name: service.name.clone(),
+                unit: service.unit.clone(),
+                state: service.state,
+                restarts: tally.restarts,
+                oom_kills: tally.oom_kills(),
+                cpu_micros: tally.cpu_micros(),
+                memory_bytes: group.map_or(0, |group| group.memory_bytes()),
+                log_lines: tally.log_lines,
+                error_lines: tally.error_lines,
+                last_exit: tally.last_exit.clone(),
+            });
+        }
+        if state.probes.metrics.is_some() {
+            state.is_scrape_due = true;
+            self.changed.notify_all();
+        }
+        let problem = state.problem();
+        let status = GuestStatus {
+            daemon_version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: sys::now_ms().saturating_sub(state.tally.started_ms),
+            release: state.installed.as_ref().map(|it| it.id.clone()),
+            mode: state.mode,
+            modified: state.modified,
+            healthy: problem.is_none(),
+            problem,
+            services,
+            cpus: self.cpus,
+            memory_total_bytes: self.memory_total_bytes,
+            counters: (state.scrape == Some(Ok(()))).then_some(state.tally.counters),
+            counters_problem: state.scrape.clone().and_then(Result::err),
+        };
+        (status, state.generation)
+    }
+}

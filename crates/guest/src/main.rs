@@ -1,0 +1,99 @@
+//! `oast-guest`: the daemon in every image whose pipeline has `app`.
+//!
+//! It receives a release from a worker, starts the release's services through systemd, and reports
+//! their state, figures and logs.
+//!
+//! ```text
+//! server, control --> requests --> instance <-- supervisor <-- systemctl, exit records
+//!                        |            ^ ^------ follower   <-- journalctl
+//!          logs, exec, operations     +-------- probes     <-- health check, metrics endpoint
+//! ```
+//!
+//! The same program has short-lived commands for the units and for a root shell; see [`USAGE`].
+//! It uses threads and blocking calls, because it must stay small. See docs/decisions/0073.
+
+mod account;
+mod cgroup;
+mod control;
+mod counters;
+mod daemon;
+mod exec;
+mod exits;
+mod follower;
+mod http;
+mod identity;
+mod instance;
+mod journal;
+mod launch;
+mod link;
+mod logs;
+mod machine;
+mod mask;
+mod operations;
+mod probes;
+mod process;
+mod requests;
+mod server;
+mod service;
+mod settings;
+mod severity;
+mod standby;
+mod store;
+mod supervisor;
+mod sys;
+mod systemd;
+
+use std::io;
+use std::process::ExitCode;
+
+use crate::machine::GuestMachine;
+
+const USAGE: &str = "usage: oast-guest COMMAND
+  status                      Print the instance's status as JSON
+  wait SECONDS                Wait until the services are healthy; fail if one crashes
+  install [--before NAME]...  Install the release on standard input, run commands, start services
+  serve | launch | exited     Used by systemd";
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args_os()
+        .skip(1)
+        .map(|argument| argument.to_string_lossy().into_owned())
+        .collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let machine = GuestMachine::at("/");
+    let result = match arguments[..] {
+        ["serve"] => daemon::serve(machine),
+        ["launch", service] => return launch::launch(&machine, service),
+        ["exited", service] => exits::record(&machine, service),
+        ["status"] => control::status(&machine),
+        ["wait", seconds] => match seconds.parse() {
+            Ok(seconds) => control::wait(&machine, seconds),
+            Err(_) => return usage(),
+        },
+        ["install", ref options @ ..] => match commands_before(options) {
+            Some(before) => control::install(&machine, io::stdin().lock(), &before),
+            None => return usage(),
+        },
+        _ => return usage(),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            sys::log(format_args!("error: {error}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn commands_before<'a>(options: &[&'a str]) -> Option<Vec<&'a str>> {
+    let names = options.chunks(2).map(|option| match option {
+        ["--before", name] => Some(*name),
+        _ => None,
+    });
+    names.collect()
+}
+
+fn usage() -> ExitCode {
+    sys::log(USAGE);
+    ExitCode::from(2)
+}

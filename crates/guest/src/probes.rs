@@ -1,0 +1,174 @@
+//! The health check, and the scrapes of the service's metrics endpoint.
+
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
+use std::time::Duration;
+
+use oast_guest_protocol::{
+    GuestCheck, GuestCounters, GuestMetricsEndpoint, GuestRunOutcome, ProcessEnd,
+};
+
+use crate::instance::{BootTally, GuestInstance, InstanceState};
+use crate::process::{self, CommandLimits};
+use crate::{counters, http, sys};
+
+const FOREVER_MS: u64 = u32::MAX as u64;
+const TCP_INTERVAL_MS: u64 = 2000;
+/// A failing check is repeated at least this often, so that a new instance is healthy soon.
+const TCP_RETRY_MS: u64 = 200;
+const COMMAND_RETRY_MS: u64 = 1000;
+const SHORTEST_INTERVAL_MS: u64 = 100;
+const KEPT_OUTPUT: usize = 4096;
+const SCRAPE_INTERVAL_MS: u64 = 900;
+const SCRAPE_TIMEOUT_MS: u64 = 5000;
+const MAX_SCRAPE: u64 = 64 << 20;
+
+fn due_check(state: &InstanceState) -> Option<&GuestCheck> {
+    state
+        .active_check()
+        .filter(|_| state.service_problem().is_none())
+}
+
+pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
+    loop {
+        let state = instance.wait(FOREVER_MS, |state| due_check(state).is_some());
+        let Some(check) = due_check(&state).cloned() else {
+            continue;
+        };
+        drop(state);
+        let (result, interval_ms, retry_ms) = match &check {
+            GuestCheck::Tcp { port } => (check_port(*port), TCP_INTERVAL_MS, TCP_RETRY_MS),
+            GuestCheck::Command {
+                argv,
+                interval_ms,
+                timeout_ms,
+            } => {
+                let result = check_command(instance, argv, *timeout_ms);
+                (
+                    result,
+                    (*interval_ms).max(SHORTEST_INTERVAL_MS),
+                    COMMAND_RETRY_MS,
+                )
+            }
+        };
+        let pause_ms = interval_ms.min(if result.is_ok() { FOREVER_MS } else { retry_ms });
+        instance.update(|state| {
+            let result = Some(result).filter(|_| due_check(state) == Some(&check));
+            // The message may differ each time, which is no reason to tell every watcher at once.
+            let passed = |result: &Option<Result<(), String>>| result.as_ref().map(Result::is_ok);
+            passed(&std::mem::replace(&mut state.check, result)) != passed(&state.check)
+        });
+        drop(instance.wait(pause_ms, |state| {
+            state.check.is_none() || due_check(state) != Some(&check)
+        }));
+    }
+}
+
+/// Tries IPv4 and then IPv6, because `localhost` means either to a service.
+fn on_loopback<T>(port: u16, attempt: impl Fn(SocketAddr) -> io::Result<T>) -> io::Result<T> {
+    let at = |address: IpAddr| attempt(SocketAddr::new(address, port));
+    at(Ipv4Addr::LOCALHOST.into()).or_else(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => at(Ipv6Addr::LOCALHOST.into()).map_err(|_| error),
+        _ => Err(error),
+    })
+}
+
+fn check_port(port: u16) -> Result<(), String> {
+    let connect = |address| TcpStream::connect_timeout(&address, Duration::from_secs(2));
+    let connected = on_loopback(port, connect).map(drop);
+    connected.map_err(|error| format!("port {port} accepts no connection: {}", error.kind()))
+}
+
+fn check_command(instance: &GuestInstance, argv: &[String], timeout_ms: u64) -> Result<(), String> {
+    let limits = CommandLimits {
+        timeout_ms,
+        grace_ms: 0,
+        is_cancelled: &|| false,
+    };
+    let mut output = Vec::new();
+    let outcome = process::run(instance, argv, None, &limits, &mut |bytes| {
+        output.extend_from_slice(bytes);
+        output.drain(..output.len().saturating_sub(KEPT_OUTPUT));
+    });
+    let what = match outcome {
+        GuestRunOutcome::Ended(ProcessEnd::Code(0)) => return Ok(()),
+        outcome => process::describe(&outcome),
+    };
+    let output = String::from_utf8_lossy(&output);
+    Err(match output.trim().lines().next_back() {
+        Some(line) => format!("the health command {what}: {line:.300}"),
+        None => format!("the health command {what}"),
+    })
+}
+
+/// Scrapes after each reading of the status, so that the service has no work while nobody watches.
+pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
+    loop {
+        let mut state = instance.wait(FOREVER_MS, |it| it.is_scrape_due && it.installed.is_some());
+        state.is_scrape_due = false;
+        let Some(endpoint) = state.probes.metrics.clone() else {
+            continue;
+        };
+        drop(state);
+        let result = scrape(&endpoint).map_err(|error| {
+            let GuestMetricsEndpoint { port, path, .. } = &endpoint;
+            format!("failed to read the metrics at port {port}, {path}: {error}")
+        });
+        instance.update(|state| {
+            if state.probes.metrics.as_ref() == Some(&endpoint) {
+                state.scrape = Some(result.map(|values| accumulate(&mut state.tally, values)));
+            }
+            false
+        });
+        sys::sleep_ms(SCRAPE_INTERVAL_MS);
+    }
+}
+
+fn scrape(endpoint: &GuestMetricsEndpoint) -> io::Result<GuestCounters> {
+    let host = endpoint.host.as_deref().unwrap_or("localhost");
+    let headers = [("Host", host), ("Accept", "text/plain;version=0.0.4")];
+    let get = |address| http::get(address, &endpoint.path, &headers, SCRAPE_TIMEOUT_MS);
+    let text = on_loopback(endpoint.port, get)?.take(MAX_SCRAPE);
+    counters::sum(endpoint, text)?.ok_or_else(|| {
+        io::Error::other("it has no counter of requests yet; `metrics.requests` can name one")
+    })
+}
+
+/// Adds what the service has counted since the last scrape.
+fn accumulate(tally: &mut BootTally, values: GuestCounters) {
+    let restarts = tally
+        .services
+        .values()
+        .map(|it| it.restarts)
+        .fold(0, u32::saturating_add);
+    let (last, last_restarts) = tally.scraped;
+    let has_fallen = values.requests < last.requests || values.errors < last.errors;
+    let base = match (has_fallen, restarts != last_restarts) {
+        (false, _) => last,
+        (true, true) => GuestCounters::default(),
+        // Another process of the same service has answered, or one of them was replaced. Counting
+        // its values in full each time would inflate both sums.
+        (true, false) if values.requests >= last.requests / 2 => return,
+        (true, false) => values,
+    };
+    tally.counters.requests += values.requests - base.requests;
+    tally.counters.errors += values.errors - base.errors;
+    tally.scraped = (values, restarts);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_continue_across_a_restart_and_ignore_a_lagging_process() {
+        let mut tally = BootTally::default();
+        let scrapes = [(0, 100, 1), (0, 90, 0), (0, 120, 3), (1, 10, 1), (1, 15, 1)];
+        let sums = scrapes.map(|(restarts, requests, errors)| {
+            tally.services.entry("web".to_owned()).or_default().restarts = restarts;
+            accumulate(&mut tally, GuestCounters { requests, errors });
+            (tally.counters.requests, tally.counters.errors)
+        });
+        assert_eq!(sums, [(100, 1), (100, 1), (120, 3), (130, 4), (135, 4)]);
+    }
+}
