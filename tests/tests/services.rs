@@ -5,6 +5,7 @@
 
 mod baking;
 mod diagnosis;
+mod hooks;
 mod residue;
 pub(crate) mod shop;
 pub(crate) mod story;
