@@ -21,6 +21,7 @@ use oast_daemon::{panic, shutdown, telemetry};
 use oast_local_cloud::LocalCloudConfig;
 use oast_model::time::Timestamp;
 use oast_sandbox::isolate;
+use oast_worker::bake::app::GuestDaemon;
 use oast_worker::join::JoinOptions;
 use oast_worker::{OpenAzure, WorkerConfig, WorkerError};
 use tokio_util::sync::CancellationToken;
@@ -122,7 +123,11 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
         let azure = config.azure.clone().map(|table| -> OpenAzure {
             Box::new(move |farm| Ok(oast_azure_farm::open(&table, farm, &reaching)?))
         });
-        oast_worker::run(config, build_info(), azure, None, &process)
+        let guest_daemon = GuestDaemon {
+            bytes: oast_guest_binary::DAEMON,
+            architecture: oast_guest_binary::ARCHITECTURE,
+        };
+        oast_worker::run(config, build_info(), azure, Some(guest_daemon), &process)
             .await
             .context("run the worker")
     })

@@ -126,6 +126,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast",
         &[
+            "oast-guest-binary",
             "oast-outbox",
             "oast-http",
             "oast-tls",
