@@ -557,7 +557,7 @@ fn everything() -> World {
     world.farm(delete);
     world.farm(Command::RecordGallery);
     releases::record(&mut world);
-    super::scaling::record(&mut world);
+    scaling::record(&mut world);
     for _ in 0..3 {
         expiry::upload(&mut world, &expiry::text("tool", "debian-12", Some(1)));
     }
