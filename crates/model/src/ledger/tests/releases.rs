@@ -360,12 +360,18 @@ fn settings_that_do_not_fit_are_refused_before_anything_is_drained() {
 #[test]
 fn a_fleet_selects_its_services() {
     let mut world = serving();
-    assert_eq!(world.accepted[&name("a-0")].services, ["queue", "web"]);
+    assert_eq!(
+        world.accepted[&name::<InstanceName>("a-0")].services,
+        ["queue", "web"]
+    );
     let mut selecting = spec(3, "LOG=info DB=@db");
     selecting.services = vec!["queue".to_owned()];
     declare(&mut world, selecting).expect("applied");
     world.settle();
-    assert_eq!(world.accepted[&name("a-2")].services, ["queue"]);
+    assert_eq!(
+        world.accepted[&name::<InstanceName>("a-2")].services,
+        ["queue"]
+    );
 }
 
 #[test]
