@@ -161,6 +161,7 @@ fn description(app: &AppSpec) -> ImageApp {
             argv: service.command.as_deref().map(shell).unwrap_or_default(),
             unit: service.unit.clone(),
             stop_timeout_ms: u64::try_from(stop_timeout).ok(),
+            standby: service.standby,
             ..ImageService::default()
         };
         (name.clone(), service)

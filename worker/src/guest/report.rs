@@ -65,7 +65,7 @@ fn service(
         Some(_) => Some(now),
         None => exit.map(|exit| Timestamp::from_millis(exit.at_micros / 1000).min(now)),
     };
-    let line = exit.and_then(|exit| exit.cause.as_ref().or_else(|| exit.lines.last()));
+    let line = exit.and_then(|exit| exit.cause.as_deref());
     ServiceReport {
         name,
         state: match now_seen.state {
@@ -79,7 +79,7 @@ fn service(
         restarts: now_seen.restarts,
         oom_kills: now_seen.oom_kills,
         last_exit: exit.map(describe_exit),
-        last_error: line.map(|line| one_line(line)),
+        last_error: line.map(one_line),
         restarted_at,
     }
 }

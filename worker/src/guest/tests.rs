@@ -46,8 +46,8 @@ fn a_report_dates_exits_by_the_workers_clock_and_bounds_what_an_instance_sends()
                 at_micros: 5_000,
                 end: Some(ProcessEnd::Signal(9)),
                 result: "oom-kill".to_owned(),
-                cause: None,
-                lines: vec!["long\n".repeat(10_000)],
+                cause: Some("long\n".repeat(10_000)),
+                lines: Vec::new(),
             }),
             ..GuestService::default()
         }],

@@ -126,6 +126,11 @@ pub struct AppService {
     #[key(DurationIn("a stop timeout", ONE_SECOND, STOP_TIMEOUT_MAX), default = STOP_TIMEOUT)]
     #[since(Feature::AppServices)]
     pub stop_timeout: TimeSpan,
+    /// Whether it runs on a standby instance of a blue-green rollout. Default: only if it answers the
+    /// fleet's port.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[since(Feature::AppServices)]
+    pub standby: Option<bool>,
 }
 
 impl AppService {
@@ -135,6 +140,7 @@ impl AppService {
             command: Some(command.to_owned()),
             unit: None,
             stop_timeout: STOP_TIMEOUT,
+            standby: None,
         }
     }
 }

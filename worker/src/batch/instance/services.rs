@@ -13,6 +13,7 @@ use std::time::Duration;
 use oast_daemon::clock::timeout;
 use oast_guest_protocol::{GuestMode, GuestRefusalKind, GuestRelease, GuestRequest, GuestStatus};
 use oast_model::fleet::{DaemonVersion, GuestReport};
+use oast_model::resource::HealthProbe;
 
 use super::crashes::{CrashCounter, CrashFinding};
 use super::{InstanceFailure, InstanceReplacement};
@@ -28,8 +29,8 @@ const RETRY_MIN: Duration = Duration::from_millis(25);
 const RETRY_MAX: Duration = Duration::from_millis(400);
 /// Refusals and wrong proofs before the attempt ends. The first may be due to a stale address.
 const REFUSALS_MAX: u32 = 10;
-/// How long services that have exited must be healthy again. The daemon itself waits for a second.
-const RECOVERY: Duration = Duration::from_secs(2);
+/// How long services must be active if no port shows that they have finished starting.
+const SETTLE: Duration = Duration::from_secs(1);
 /// Attempts to stop an instance's services.
 const STOP_TRIES: u32 = 3;
 /// The time for stopping, on top of the stop timeout.
@@ -62,7 +63,6 @@ impl From<GuestError> for Interruption {
 #[derive(Default)]
 struct WaitProgress {
     crashes: CrashCounter,
-    has_exited: bool,
     /// The latest report, or why there is none.
     last: Option<Result<GuestReport, GuestError>>,
 }
@@ -188,17 +188,16 @@ impl InstanceReplacement<'_, '_> {
                 }
                 Some(CrashFinding::Exited(what)) => {
                     self.log(&what);
-                    (progress.has_exited, healthy_at) = (true, None);
+                    healthy_at = None;
                 }
                 None => {}
             }
             if status.release.is_none() || status.mode != self.wanted_mode() {
                 return Err(Interruption::Retry(None));
             }
-            let wait = if progress.has_exited {
-                RECOVERY
-            } else {
-                Duration::ZERO
+            let wait = match self.work.batch.fleet.probe() {
+                HealthProbe::Daemon => SETTLE,
+                HealthProbe::Http(_) | HealthProbe::Tcp(_) => Duration::ZERO,
             };
             let settles_at = healthy_at.unwrap_or_else(|| clock.monotonic() + wait);
             healthy_at = status.healthy.then_some(settles_at);
