@@ -358,8 +358,8 @@ pub(super) fn ended(
     // Stored text: replicas of all versions must produce the same bytes.
     let mut reason = format!("hook `{}` {end}", hook.command);
     if end.may_still_run() {
-        reason += &format!(
-            "; check whether it took effect, then continue without it (`oast rollout skip-hook {0}`), run it again (`oast rollout resume {0}`) or abort",
+        reason = format!(
+            "{reason}; check whether it took effect, then continue without it (`oast rollout skip-hook {0}`), run it again (`oast rollout resume {0}`) or abort",
             rollout.fleet
         );
     }
