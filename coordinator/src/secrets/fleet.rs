@@ -6,6 +6,7 @@ use oast_model::ledger::{
     VaultOrigin,
 };
 use oast_model::names::SecretName;
+use oast_model::resource::SettingValue;
 use oast_model::task::TaskAssignment;
 
 use super::{SECRET_MAX, SecretError, SecretStore, delivery_record, describe, scoped_place};
@@ -26,7 +27,7 @@ impl SecretStore {
             return Err(SecretError::Size(value.len()));
         }
         // Checked here, because a rollout would only find out after it has drained an instance.
-        if value.contains(&0) || std::str::from_utf8(value).is_err() {
+        if !std::str::from_utf8(value).is_ok_and(SettingValue::fits_variable) {
             return Err(SecretError::NotSetting);
         }
         Ok(Command::StoreSecret(Box::new(StoreSecret {

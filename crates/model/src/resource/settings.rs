@@ -14,8 +14,8 @@ const VARIABLES_MAX: usize = 200;
 const FILES_MAX: usize = 50;
 /// The maximum number of services in `services`.
 const SERVICES_MAX: usize = 64;
-/// The longest name of a variable or file, which is that of a directory entry.
-const NAME_MAX: usize = 255;
+/// The longest name of a variable or file, as in `app.needs`.
+const NAME_MAX: usize = 128;
 /// The largest plain value. Linux starts no program with a variable of twice this size.
 const VALUE_MAX: usize = 64 << 10;
 /// The most bytes in all plain values. Each kept revision and each batch holds a copy.
@@ -64,6 +64,13 @@ impl SettingValue {
             SettingValue::Text(_) => None,
             SettingValue::Secret(name) => Some(name),
         }
+    }
+
+    /// Whether systemd accepts this text in an environment file.
+    pub fn fits_variable(text: &str) -> bool {
+        let is_noncharacter =
+            |code: u32| (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe;
+        !text.chars().any(|c| c == '\0' || is_noncharacter(c.into()))
     }
 
     fn plain_size(&self) -> usize {
@@ -161,8 +168,8 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
         reader.error_hint(DiagnosticCode::Name, key.place, message, hint);
     }
     let text = value.scalar().unwrap_or_default();
-    if text.contains('\0') {
-        let message = "a variable cannot contain a NUL character";
+    if !SettingValue::fits_variable(text) {
+        let message = "a variable cannot contain NUL or one of Unicode's noncharacters";
         let hint = "put the value into `files`";
         reader.error_hint(DiagnosticCode::Text, value.place, message, hint);
     } else if has_password(text) || (rules::looks_secret(name) && looks_like_key(text)) {
