@@ -49,7 +49,7 @@ pub enum Up {
     /// A report for the log.
     Report(wire::Report),
     /// An observation of a fleet.
-    Observation(FleetName, ObservedFleet),
+    Observation(FleetName, Box<ObservedFleet>),
 }
 
 /// A message from a member.

@@ -55,7 +55,7 @@ impl Sizes {
                 }
                 _ => known.check_kept(fleet),
             };
-            wrong = wrong.or(problem.map(|problem| format!("fleet {name} {problem}")));
+            wrong = wrong.or_else(|| problem.map(|problem| format!("fleet {name} {problem}")));
             let sets = fleet.spec.sets.iter();
             known.counts = sets.map(|set| (set.name.clone(), set.count)).collect();
             known.generation = fleet.generation;

@@ -214,7 +214,7 @@ impl World {
                     node.beats.push((stream, number));
                 }
                 Up::Observation(fleet, seen) => {
-                    node.reconciler.observe(session, fleet, seen);
+                    node.reconciler.observe(session, fleet, *seen);
                     node.look = true;
                 }
                 Up::Report(report) => {

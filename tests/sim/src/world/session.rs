@@ -221,7 +221,7 @@ impl World {
             let before = watching.look.replace(look);
             if before.is_some() && before != watching.sent {
                 watching.sent.clone_from(&before);
-                changed.extend(before.map(|seen| Up::Observation(fleet.clone(), seen)));
+                changed.extend(before.map(|seen| Up::Observation(fleet.clone(), Box::new(seen))));
             }
         }
         changed
