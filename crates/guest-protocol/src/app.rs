@@ -100,3 +100,21 @@ pub fn shell(command: &str) -> Vec<String> {
     };
     vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_single_program_replaces_the_shell() {
+        assert_eq!(
+            shell("node a.js --port $PORT\n")[2],
+            "exec node a.js --port $PORT"
+        );
+        for line in [
+            "a && b", "a | b", "A=1 b", "exec a", "cd /", "a\nb", "# a", "",
+        ] {
+            assert_eq!(shell(line)[2], line);
+        }
+    }
+}

@@ -163,3 +163,45 @@ MemoryAccounting=yes
 "
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_service_waits_for_its_settings_and_only_a_generated_one_gets_a_user() {
+        let mut app = ImageApp::default();
+        for (name, unit) in [
+            ("web", None),
+            ("php", Some("php8.2-fpm")),
+            ("tick", Some("a.timer")),
+        ] {
+            let service = ImageService {
+                unit: unit.map(str::to_owned),
+                stop_timeout_ms: Some(90_000),
+                ..ImageService::default()
+            };
+            app.services.insert(name.to_owned(), service);
+        }
+        let entries = image_entries(&app);
+        let has = |file: &str, line: &str| {
+            entries.iter().any(|entry| {
+                matches!(entry, GuestImageEntry::File { path, content }
+                if *path == format!("{UNIT_DIR}/{file}") && content.contains(line))
+            })
+        };
+        for (file, name, is_service, is_generated) in [
+            ("app-web.service", "web", true, true),
+            ("php8.2-fpm.service.d/oast.conf", "php", true, false),
+            ("a.timer.d/oast.conf", "tick", false, false),
+        ] {
+            assert!(has(
+                file,
+                &format!("ConditionPathExists=/run/oast-guest/enabled/{name}\n")
+            ));
+            assert_eq!(has(file, "EnvironmentFile=/run/"), is_service);
+            assert_eq!(has(file, "TimeoutStopSec=90000ms\n"), is_service);
+            assert_eq!(has(file, "User=app\n"), is_generated);
+        }
+    }
+}

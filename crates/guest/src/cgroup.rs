@@ -141,10 +141,15 @@ fn process_memory(statm: &str) -> Option<u64> {
 /// The control group of this process, as systemd names it.
 pub(crate) fn own_group(machine: &GuestMachine) -> Option<String> {
     let groups = machine.read("/proc/self/cgroup")?;
-    let find = |hierarchy: &str| groups.lines().find_map(|line| line.split_once(hierarchy));
-    let (_, name) = find(":name=systemd:").or_else(|| find("0::"))?;
-    // A unit that delegates runs its hooks in a subgroup.
-    Some(name.trim_end_matches("/.control").to_owned())
+    // In a sandbox, the host's hierarchies are listed too, but the unit is in only one of them.
+    groups.lines().find_map(|line| {
+        let (_, name) = line
+            .split_once(":name=systemd:")
+            .or_else(|| line.split_once("::"))?;
+        // A unit that delegates runs its hooks in a subgroup.
+        let name = name.trim_end_matches("/.control");
+        name.ends_with(".service").then(|| name.to_owned())
+    })
 }
 
 /// How often the kernel has killed a process for lack of memory, anywhere on the machine.
@@ -184,6 +189,21 @@ mod tests {
             group.memory_bytes(),
             counters.oom_kills,
         )
+    }
+
+    #[test]
+    fn the_own_group_is_found_in_whichever_hierarchy_systemd_uses() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("proc/self")).unwrap();
+        for groups in [
+            "0::/system.slice/a.service/.control\n",
+            "4:memory:/host.service\n1:name=systemd:/\n0::/system.slice/a.service\n",
+            "1:name=systemd:/system.slice/a.service\n0::/\n",
+        ] {
+            fs::write(root.path().join("proc/self/cgroup"), groups).unwrap();
+            let group = own_group(&GuestMachine::at(root.path()));
+            assert_eq!(group.unwrap(), "/system.slice/a.service");
+        }
     }
 
     #[test]

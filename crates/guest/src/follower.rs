@@ -7,10 +7,10 @@ use crate::journal::{self, JournalReader};
 use crate::machine::keyed_number;
 use crate::{severity, sys};
 
-/// `journalctl` keeps the files that it has read mapped, so it is replaced when it grows beyond this.
-const MAX_RESIDENT_KIB: u64 = 14 << 10;
+/// `journalctl` keeps the files that it has read mapped, so it is replaced when it has grown by this.
+const MAX_GROWTH_KIB: u64 = 1536;
 /// Its size is read after so many entries.
-const ENTRIES_PER_CHECK: u64 = 256;
+const ENTRIES_PER_CHECK: u64 = 64;
 const RETRY_MS: u64 = 5000;
 
 pub(crate) fn run(instance: &GuestInstance) -> ! {
@@ -34,8 +34,15 @@ fn follow(instance: &GuestInstance, units: &[String]) -> io::Result<()> {
     let options = ["--follow".to_owned(), "--no-tail".to_owned(), start];
     let mut journal = JournalReader::start(&instance.machine, units, &options)?;
     let status = format!("/proc/{}/status", journal.process_id());
-    for count in 1.. {
+    let (mut first_kib, mut has_grown) = (None, false);
+    for count in 0.. {
         let entry = journal.next()?.ok_or(io::ErrorKind::UnexpectedEof)?;
+        if count % ENTRIES_PER_CHECK == 0 {
+            let status = instance.machine.read(&status).unwrap_or_default();
+            let kib = keyed_number(&status, "VmRSS:").unwrap_or(0);
+
+            has_grown = kib > *first_kib.get_or_insert(kib) + MAX_GROWTH_KIB;
+        }
         if tally.cursor.as_ref() == Some(&entry.cursor) {
             continue;
         }
@@ -53,11 +60,9 @@ fn follow(instance: &GuestInstance, units: &[String]) -> io::Result<()> {
         if entry.system {
             instance.wake_supervisor();
         }
-        if count % ENTRIES_PER_CHECK == 0 {
-            let status = instance.machine.read(&status).unwrap_or_default();
-            if keyed_number(&status, "VmRSS:") > Some(MAX_RESIDENT_KIB) {
-                break;
-            }
+        // It catches up first, so that a burst of lines causes one replacement.
+        if has_grown && !journal.is_ready(10) {
+            break;
         }
     }
     Ok(())

@@ -97,3 +97,6 @@ fn usage() -> ExitCode {
     sys::log(USAGE);
     ExitCode::from(2)
 }
+
+#[cfg(test)]
+mod tests;

@@ -295,7 +295,7 @@ impl<'a> UnitSupervisor<'a> {
         }
     }
 
-    /// The service's own lines since its last start, or systemd's if it wrote none. Each comes with
+    /// The service's own lines since its last start, or systemd's if it never ran. Each comes with
     /// whether it reports an error.
     fn last_lines(
         &self,
@@ -320,7 +320,11 @@ impl<'a> UnitSupervisor<'a> {
                 &[],
                 vec![format!("_SYSTEMD_INVOCATION_ID={}", record.invocation)],
             )?;
-            if !own.is_empty() {
+            // From 200 on, systemd reports that it failed to set up the process.
+            let has_run = record
+                .end
+                .is_some_and(|end| !matches!(end, ProcessEnd::Code(200..=245)));
+            if has_run || !own.is_empty() {
                 return Ok(own);
             }
         }

@@ -8,8 +8,14 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Writes a line to standard error, which systemd sends to the journal.
+#[expect(clippy::disallowed_macros, reason = "tests capture only this macro")]
 pub(crate) fn log(message: impl Display) {
-    let _ = io::stderr().write_all(format!("{message}\n").as_bytes());
+    if cfg!(test) {
+        eprintln!("{message}");
+    } else {
+        // Unlike the macro, this does not panic while the journal is unavailable.
+        let _ = io::stderr().write_all(format!("{message}\n").as_bytes());
+    }
 }
 
 /// Adds what was attempted to an error.
