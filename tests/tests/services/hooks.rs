@@ -98,7 +98,8 @@ impl Desk<'_> {
     async fn temporary_sets(&self) -> Result<Vec<String>> {
         let request = call(ListSetsRequest::default());
         let sets = self.farm.cloud()?.list_sets(request).await?.into_inner();
-        let names = sets.sets.into_iter().filter_map(|one| Some(one.set?.name));
+        let specs = sets.sets.into_iter().filter_map(|one| one.set?.spec);
+        let names = specs.map(|spec| spec.name);
         Ok(names.filter(|name| name.starts_with("cmd-")).collect())
     }
 
