@@ -21,6 +21,7 @@ use crate::store::{self, StoredRelease};
 use crate::sys::{self, failed, lock};
 use crate::{settings, systemd};
 
+const NO_COUNTER: &str = "it has no counter of requests yet; `metrics.requests` can name one";
 const TALLY_FILE: &str = "tally";
 const MODIFIED_FILE: &str = "modified";
 
@@ -66,8 +67,8 @@ pub(crate) struct InstanceState {
     pub(crate) probes: GuestProbes,
     /// `None` until the check has run against the running services.
     pub(crate) check: Option<Result<(), String>>,
-    /// `None` until the metrics endpoint was tried.
-    pub(crate) scrape: Option<Result<(), String>>,
+    /// `None` until the metrics endpoint was tried. Then whether it has a counter of requests.
+    pub(crate) scrape: Option<Result<bool, String>>,
     /// Somebody has read the status since the last scrape.
     pub(crate) is_scrape_due: bool,
     /// Why the supervisor cannot do its work.
@@ -405,8 +406,12 @@ impl GuestInstance {
             services,
             cpus: self.cpus,
             memory_total_bytes: self.memory_total_bytes,
-            counters: (state.scrape == Some(Ok(()))).then_some(state.tally.counters),
-            counters_problem: state.scrape.clone().and_then(Result::err),
+            counters: matches!(state.scrape, Some(Ok(_))).then_some(state.tally.counters),
+            counters_problem: match &state.scrape {
+                Some(Ok(false)) => Some(NO_COUNTER.to_owned()),
+                Some(Err(problem)) => Some(problem.clone()),
+                Some(Ok(true)) | None => None,
+            },
         };
         (status, state.generation)
     }

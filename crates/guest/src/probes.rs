@@ -116,7 +116,10 @@ pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
         });
         instance.update(|state| {
             if state.probes.metrics.as_ref() == Some(&endpoint) {
-                state.scrape = Some(result.map(|values| accumulate(&mut state.tally, values)));
+                if let Ok(Some(values)) = &result {
+                    accumulate(&mut state.tally, *values);
+                }
+                state.scrape = Some(result.map(|values| values.is_some()));
             }
             false
         });
@@ -124,14 +127,12 @@ pub(crate) fn run_scrapes(instance: &GuestInstance) -> ! {
     }
 }
 
-fn scrape(endpoint: &GuestMetricsEndpoint) -> io::Result<GuestCounters> {
+fn scrape(endpoint: &GuestMetricsEndpoint) -> io::Result<Option<GuestCounters>> {
     let host = endpoint.host.as_deref().unwrap_or("localhost");
     let headers = [("Host", host), ("Accept", "text/plain;version=0.0.4")];
     let get = |address| http::get(address, &endpoint.path, &headers, SCRAPE_TIMEOUT_MS);
     let text = on_loopback(endpoint.port, get)?.take(MAX_SCRAPE);
-    counters::sum(endpoint, text)?.ok_or_else(|| {
-        io::Error::other("it has no counter of requests yet; `metrics.requests` can name one")
-    })
+    counters::sum(endpoint, text)
 }
 
 /// Adds what the service has counted since the last scrape.

@@ -26,7 +26,7 @@ pub struct InstanceFigures {
     pub error_lines: u64,
     /// The service's own counters, if its fleet names a metrics endpoint.
     pub requests: Option<RequestCounts>,
-    /// Why that endpoint gave no counters.
+    /// Why that endpoint gave no counters. If it answers without any, `requests` is set as well.
     pub scrape_error: Option<String>,
 }
 

@@ -62,6 +62,12 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
     let doubt = verdicts.iter().find_map(SignalVerdict::doubt);
     let scrape_error = evidence.scrape_error.as_ref();
     let scrape_error = scrape_error.filter(|_| is_judged(ComparedSignal::Requests));
+    // Most libraries create a counter at the first request, which a quiet service may never get.
+    let is_quiet = evidence.is_scraped && evidence.since(Duration::ZERO)[1].requests < signals::REQUESTS_MIN;
+    let (note, scrape_error) = match scrape_error {
+        Some(error) if is_quiet => (format!("; {error}"), None),
+        error => (String::new(), error),
+    };
     let (outcome, summary) = match (worse, evidence.silence.as_ref().or(scrape_error), doubt) {
         (Some(worse), ..) => (GateOutcome::Shut, worse.to_owned()),
         (None, Some(missing), _) => (GateOutcome::Unknown, missing.clone()),
@@ -79,7 +85,7 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
             "no crash, and no old release to compare with".to_owned(),
         ),
     };
-    (outcome, format!("{summary}{}", describe(evidence, period)))
+    (outcome, format!("{summary}{}{note}", describe(evidence, period)))
 }
 
 /// The figures of both sides: crashes over the whole time, the rest after the warm-up.

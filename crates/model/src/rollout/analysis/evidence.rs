@@ -111,6 +111,8 @@ pub struct CanaryEvidence {
     pub(super) silence: Option<String>,
     /// Why its requests are not counted now.
     pub(super) scrape_error: Option<String>,
+    /// Its endpoints answer, even if they have no counter yet.
+    pub(super) is_scraped: bool,
     /// The number of reporting instances on each side.
     pub(super) sizes: [usize; 2],
     /// The average memory of the batch's instances, and their limit.
@@ -138,6 +140,7 @@ impl CanaryEvidence {
         let old: Vec<&InstanceFigures> = old.filter_map(|view| increases.get(&view.name)).collect();
         self.sizes = [new.len(), old.len()];
         self.note_gaps(seen, increases, batch);
+        self.is_scraped = new.iter().all(|one| one.requests.is_some());
         let start = self.elapsed;
         let step = now.saturating_sub(self.last_call.replace(now).unwrap_or(now));
         if self.silence.is_none() {
@@ -206,7 +209,7 @@ impl CanaryEvidence {
         });
         self.scrape_error = unread
             .nth(tolerated)
-            .map(|(name, error)| format!("the `metrics` of instance {name} are not read: {error}"));
+            .map(|(name, error)| format!("the metrics endpoint of instance {name}: {error}"));
     }
 
     fn slices_in(&self, from: Duration, to: Duration) -> impl Iterator<Item = &TimeSlice> {

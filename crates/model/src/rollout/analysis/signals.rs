@@ -10,7 +10,7 @@ const DEVIATIONS: f64 = 3.0;
 /// Errors in fewer samples than this are no pattern.
 const BURSTS_MIN: u64 = 4;
 /// Fewer requests than this say nothing about how the traffic is split.
-const REQUESTS_MIN: u64 = 20;
+pub(super) const REQUESTS_MIN: u64 = 20;
 /// Additional CPU usage that always passes, in thousandths of a core.
 const CPU_MARGIN: f64 = 200.0;
 /// CPU usage that has fallen below this part of its earlier value is still settling.

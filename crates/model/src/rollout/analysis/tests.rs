@@ -357,3 +357,17 @@ fn the_warm_up_of_a_new_instance_begins_with_its_services_and_not_with_its_boot(
     });
     assert_eq!(is_warming_up, [true, true, false]);
 }
+
+#[test]
+fn a_counter_that_does_not_exist_yet_passes_only_while_the_old_release_is_quiet_too() {
+    for (old_requests, expected) in [(0, GateOutcome::Open), (5, GateOutcome::Unknown)] {
+        let mut seen = fleet(2);
+        figures(&mut seen.instances[0]).scrape_error = Some("no counter".into());
+        let (outcome, _, measured) = soak("{}", seen, |is_new, _| Second {
+            requests: if is_new { 0 } else { old_requests },
+            ..CALM
+        });
+        assert_eq!(outcome, expected, "{measured}");
+        assert!(measured.contains("no counter"), "{measured}");
+    }
+}
