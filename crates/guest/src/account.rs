@@ -1,8 +1,10 @@
 //! Users, read from `/etc/passwd` and `/etc/group`, because a static program cannot use NSS.
 
 use std::io;
+use std::os::unix::fs::chown;
 
-use crate::machine::{GuestMachine, output};
+use crate::machine::{GuestMachine, make_directory, output};
+use crate::sys::failed;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserAccount {
@@ -46,20 +48,18 @@ impl UserAccount {
         if let Some(account) = Self::find(machine, user) {
             return Ok(account);
         }
-        let groups = machine.read("/etc/group").unwrap_or_default();
-        let has_group = groups
-            .lines()
-            .any(|line| line.split(':').next() == Some(user));
-        let mut useradd = machine.program("useradd");
-        useradd.args(["--system", "--create-home", "--shell", "/sbin/nologin"]);
-        useradd.arg(format!("--home-dir=/var/lib/{user}"));
-        useradd.arg(if has_group {
-            format!("--gid={user}")
-        } else {
-            "--user-group".to_owned()
-        });
-        output(useradd.args(["--", user]))?;
-        Self::find(machine, user)
-            .ok_or_else(|| io::Error::other(format!("the image has no user `{user}`")))
+        // The minimal Debian 13 has no `useradd`. Every supported systemd has this program.
+        let home = format!("/var/lib/{user}");
+        let mut sysusers = machine.program("systemd-sysusers");
+        sysusers.arg("--inline").arg(format!("u {user} - - {home}"));
+        output(&mut sysusers).map_err(failed(format_args!("create the user `{user}`")))?;
+        let account = Self::find(machine, user)
+            .ok_or_else(|| io::Error::other(format!("the image has no user `{user}`")))?;
+        let home = machine.path(&home);
+        if !home.exists() {
+            make_directory(&home, 0o750)?;
+            chown(&home, Some(account.uid), Some(account.gid))?;
+        }
+        Ok(account)
     }
 }

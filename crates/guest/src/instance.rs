@@ -83,7 +83,8 @@ impl InstanceState {
     /// Why the services that should run do not.
     pub(crate) fn service_problem(&self) -> Option<String> {
         if self.installed.is_none() {
-            return Some("the instance has no release yet".to_owned());
+            let waiting = || "the instance has no release yet".to_owned();
+            return Some(self.fault.clone().unwrap_or_else(waiting));
         }
         if self.mode == GuestMode::Stopped {
             return Some("the services are stopped".to_owned());
@@ -163,9 +164,10 @@ impl GuestInstance {
             sys::log(format_args!("<3>The stored release is ignored: {error}."));
             None
         });
-        if let Some(stored) = stored {
-            instance.activate(&stored)?;
-            *lock(&instance.stored) = Some(stored);
+        if stored.is_some() {
+            *lock(&instance.stored) = stored;
+            // The supervisor tries again and reports the error. The daemon must be reachable for that.
+            let _ = instance.resume();
         } else if let Ok(json) = fs::read(instance.machine.provided(layout::RELEASE_FILE)) {
             let release = oast_guest_protocol::frame::decode(&json);
             let release = release.map_err(failed("read the boot test's release"))?;
@@ -228,9 +230,9 @@ impl GuestInstance {
             store::save(&self.machine, &new).map_err(unavailable)?;
             *stored = Some(new);
         }
-        if let Some(stored) = stored.as_ref().filter(|_| self.installed().is_err()) {
-            self.activate(stored).map_err(unavailable)?;
-        }
+        drop(stored);
+        self.wake_supervisor();
+        self.resume().map_err(unavailable)?;
         let id = &self.installed()?.id;
         if *id != release.id {
             let message = format!(
@@ -240,6 +242,14 @@ impl GuestInstance {
             return Err(refusal(GuestRefusalKind::OtherRelease, message));
         }
         Ok(())
+    }
+
+    /// Activates the stored release, unless that is done.
+    pub(crate) fn resume(&self) -> io::Result<()> {
+        match &*lock(&self.stored) {
+            Some(stored) if self.installed().is_err() => self.activate(stored),
+            _ => Ok(()),
+        }
     }
 
     /// Writes the settings, and hands the services to the supervisor.

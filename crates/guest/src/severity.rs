@@ -28,12 +28,15 @@ pub(crate) fn is_error(priority: u8, message: &[u8]) -> bool {
 }
 
 /// Picks the line that most likely says why a service ended: its last error line, or else its last.
-pub(crate) fn cause(lines: &[(bool, String)]) -> Option<&str> {
+/// Each line comes with whether it reports an error.
+pub(crate) fn cause<'a>(lines: &[(bool, &'a str)]) -> Option<&'a str> {
     let mut lines = lines
         .iter()
         .rev()
         .filter(|(_, text)| !text.trim().is_empty());
-    let error = lines.clone().find(|(is_error, _)| *is_error);
+    let error = lines
+        .clone()
+        .find(|(is_error, text)| *is_error && !has_server_error_status(text));
     error.or_else(|| lines.next()).map(|(_, text)| text.trim())
 }
 
@@ -152,14 +155,16 @@ mod tests {
 
     #[test]
     fn the_cause_is_the_last_error_line_or_else_the_last_line() {
-        let cause_of = |text: &str| {
-            let line = |line: &str| (is_error(6, line.as_bytes()), line.to_owned());
-            cause(&text.lines().map(line).collect::<Vec<(bool, String)>>()).map(str::to_owned)
+        let cause_of = |text: &'static str| {
+            let lines = text
+                .lines()
+                .map(|line| (is_error(6, line.as_bytes()), line));
+            cause(&Vec::from_iter(lines))
         };
         let node = "TypeError: x is undefined\n    at main (a.js:1)\n\nNode.js v22";
         assert_eq!(cause_of(node).unwrap(), "TypeError: x is undefined");
         assert_eq!(
-            cause_of("starting\nno database\n\n").unwrap(),
+            cause_of("GET / HTTP/1.1 500\nno database\n\n").unwrap(),
             "no database"
         );
         assert_eq!(cause_of(""), None);

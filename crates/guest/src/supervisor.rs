@@ -32,6 +32,15 @@ const SEARCHED_LINES: usize = 200;
 const KEPT_LINES: usize = 20;
 const KEPT_LINE_BYTES: usize = 500;
 
+/// A line that was written earlier than this before an exit is not its cause.
+const CAUSE_WINDOW_MICROS: u64 = 15_000_000;
+
+struct EvidenceLine {
+    at_micros: u64,
+    is_error: bool,
+    text: String,
+}
+
 /// The latest order that systemd was given for a service.
 struct UnitOrder {
     run: bool,
@@ -90,6 +99,7 @@ impl<'a> UnitSupervisor<'a> {
 
     /// Returns the time until the next pass.
     fn pass(&mut self) -> io::Result<u64> {
+        self.instance.resume()?;
         let state = self.instance.lock();
         if state.installed.is_none() {
             return Ok(IDLE_PASS_MS);
@@ -282,26 +292,28 @@ impl<'a> UnitSupervisor<'a> {
                 .oom_kills
                 .1
                 .is_some_and(|at| sys::now_ms() < at + OOM_WINDOW_MS);
+        let is_old = |line: &EvidenceLine| line.at_micros + CAUSE_WINDOW_MICROS < record.at_micros;
+        let recent = lines.iter().filter(|line| !is_old(line));
+        let recent: Vec<(bool, &str)> = recent.map(|it| (it.is_error, it.text.as_str())).collect();
         let kept = &lines[lines.len().saturating_sub(KEPT_LINES)..];
         GuestExit {
             at_micros: record.at_micros,
             end: record.end,
             result: if is_oom { "oom-kill" } else { &record.result }.to_owned(),
             // A killed process had no chance to say why.
-            cause: severity::cause(&lines)
+            cause: severity::cause(&recent)
                 .filter(|_| !was_killed)
                 .map(str::to_owned),
-            lines: kept.iter().map(|(_, text)| text.clone()).collect(),
+            lines: kept.iter().map(|line| line.text.clone()).collect(),
         }
     }
 
-    /// The service's own lines since its last start, or systemd's if it never ran. Each comes with
-    /// whether it reports an error.
+    /// The service's own lines since its last start, or systemd's if it never ran.
     fn last_lines(
         &self,
         service: &SelectedService,
         record: &ExitRecord,
-    ) -> io::Result<Vec<(bool, String)>> {
+    ) -> io::Result<Vec<EvidenceLine>> {
         let (machine, mask) = (&self.instance.machine, self.instance.lock().mask());
         // The last output may still be in journald's queue.
         let _ = machine.program("journalctl").arg("--sync").output();
@@ -310,8 +322,11 @@ impl<'a> UnitSupervisor<'a> {
             let mut journal = JournalReader::start(machine, units, &options)?;
             let mut lines = Vec::new();
             while let Some(entry) = journal.next()? {
-                let is_error = severity::is_error(entry.priority, &entry.message);
-                lines.push((is_error, mask.line(&entry.message, KEPT_LINE_BYTES)));
+                lines.push(EvidenceLine {
+                    at_micros: entry.at_micros,
+                    is_error: severity::is_error(entry.priority, &entry.message),
+                    text: mask.line(&entry.message, KEPT_LINE_BYTES),
+                });
             }
             io::Result::Ok(lines)
         };

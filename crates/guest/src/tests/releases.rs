@@ -137,6 +137,23 @@ fn an_invalid_release_is_refused_and_leaves_no_trace() {
 }
 
 #[test]
+fn a_release_that_cannot_be_restored_is_reported_and_tried_again() {
+    let (root, machine) = TestDaemon::serving(release()).disk();
+    let (users, hidden) = (machine.path("/etc/passwd"), machine.path("/etc/hidden"));
+    fs::rename(&users, &hidden).unwrap();
+    let daemon = TestDaemon::start((root, machine));
+    daemon.until(|status| {
+        status
+            .problem
+            .as_ref()
+            .unwrap()
+            .contains("create the user `app`")
+    });
+    fs::rename(hidden, users).unwrap();
+    daemon.until(|status| status.healthy);
+}
+
+#[test]
 fn a_boot_test_needs_no_farm() {
     let json = serde_json::to_vec(&release()).unwrap();
     let (root, machine) = image();
