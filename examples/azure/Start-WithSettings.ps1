@@ -27,7 +27,7 @@ function Get-Value($Setting) {
 $query = 'api-version=2021-01-01&format=text'
 $encoded = Get-Resource "$Metadata/metadata/instance/compute/userData?$query" @{ Metadata = 'true' }
 $line = [Text.Encoding]::UTF8.GetString([Convert]::FromBase64String($encoded)).TrimEnd().Split("`n")[-1]
-if ($line -notmatch '^# oast-settings: (.*)$') { throw 'The user data has no settings; does the pipeline have `app`?' }
+if ($line -notmatch '^# oast-settings: (.*)$') { throw 'The user data has no settings.' }
 $settings = $Matches[1] | ConvertFrom-Json
 
 foreach ($variable in $settings.env.PSObject.Properties) {
