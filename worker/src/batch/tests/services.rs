@@ -5,7 +5,7 @@ mod diagnosis;
 use std::sync::atomic::Ordering;
 
 use oast_daemon::metrics::MetricsRegistry;
-use oast_guest_protocol::GuestRequest;
+use oast_guest_protocol::{GuestRequest, GuestStatus};
 use oast_model::codec::Packed as _;
 use oast_model::fleet::{FleetWatch, InstanceView, ObservedFleet};
 use oast_model::pipeline::AppService;
@@ -16,6 +16,7 @@ use oast_proto::worker::v1 as wire;
 
 use super::*;
 use crate::guest::GuestError;
+use crate::guest::streams::StatusStreams;
 use crate::guest::testing::{CloudWithDaemons, FakeLeader};
 use crate::observe::{FleetObserver, ObserverOptions};
 use crate::provider::ProviderSet;
@@ -330,5 +331,58 @@ async fn only_an_azure_instance_without_the_daemon_gets_its_settings_at_creation
     };
     let steps = app.steps(2, &linux).await;
     assert!(steps.iter().all(|step| !step.contains("PORT")), "{steps:?}");
+    app.bench.farm.end().await;
+}
+
+#[tokio::test]
+async fn many_streams_share_one_ticket_and_their_figures_are_published_on_request() {
+    const COUNT: usize = 300;
+    let app = AppBench::new().await;
+    app.steps(1, &app.deploy(1, 7, "A")).await;
+    let leader = Arc::new(FakeLeader::default());
+    let guests = GuestClient::new(leader.clone(), app.bench.executor.clock.clone(), &app.metrics);
+    let daemons = guests.for_watch(app.cloud.clone(), &app.bench.fleet.name);
+    let identity = daemons.identity().await.unwrap();
+    let mut seen = app.cloud.observe("web-prod").await.unwrap();
+    let set = seen.sets.iter_mut().find(|set| !set.instances.is_empty());
+    let instances = &mut set.unwrap().instances;
+    for id in (1..COUNT).map(|id| id.to_string()) {
+        app.cloud.boot(&id, Some(&identity));
+        let first = instances[0].clone();
+        instances.push(InstanceObservation { id, ..first });
+    }
+    let mut spec = FleetWatch {
+        fleet: app.bench.fleet.clone(),
+        probe: None,
+        look: 0,
+        farm: None,
+        daemons: app_versions(),
+    };
+    let streams = StatusStreams::new(daemons, app.bench.farm.process.tasks.clone());
+    streams.follow(&spec, &seen);
+    let view = |refresh: bool| {
+        let mut view = crate::fleet::observation(&app.bench.fleet, &seen);
+        streams.merge(&mut view);
+        streams.throttle_figures(&mut view, refresh);
+        let reports = view.instances.into_iter().filter_map(|one| one.guest);
+        reports.collect::<Vec<_>>()
+    };
+    while view(false).iter().any(|one| one.unreachable.is_some()) {
+        streams.changed().await;
+    }
+    assert_eq!(view(false).len(), COUNT);
+    assert_eq!(leader.issued.load(Ordering::SeqCst), 1);
+
+    let change = |status: &mut GuestStatus| (status.uptime_ms, status.modified) = (9, true);
+    app.cloud.daemon("0").status.send_modify(change);
+    while !view(false)[0].modified {
+        streams.changed().await;
+    }
+    let uptime = |refresh: bool| view(refresh).remove(0).figures.unwrap().uptime_ms;
+    assert_eq!([uptime(false), uptime(true), uptime(false)], [0, 9, 9]);
+
+    spec.daemons.clear();
+    streams.follow(&spec, &seen);
+    assert!(view(false).is_empty());
     app.bench.farm.end().await;
 }
