@@ -132,6 +132,8 @@ TimeoutStopSec={stop_timeout}ms
 SyslogIdentifier={name}
 StandardOutput=journal
 StandardError=journal
+LogRateLimitIntervalSec=1s
+LogRateLimitBurst=10000
 {supervision}",
         condition = condition(name),
         supervision = supervision(name),

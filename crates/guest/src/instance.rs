@@ -53,6 +53,8 @@ pub(crate) struct BootTally {
     pub(crate) counters: GuestCounters,
     /// The service's own values at the last scrape, and its restarts at that time.
     pub(crate) scraped: (GuestCounters, u32),
+    /// `scraped` came from another endpoint or selector, so the next values are only a baseline.
+    pub(crate) is_source_new: bool,
 }
 
 #[derive(Default)]
@@ -264,15 +266,12 @@ impl GuestInstance {
                 ..SelectedService::default()
             })
             .collect();
-        // The journal knows a hand-written unit only by its main name.
-        for service in services
-            .iter_mut()
-            .filter(|it| it.description.unit.is_some())
-        {
-            let facts = systemd::show(&self.machine, &[&service.unit]).unwrap_or_default();
-            if let Some(facts) = facts.into_iter().find(|facts| !facts.id.is_empty()) {
-                service.unit = facts.id;
-            }
+        // The journal knows a unit only by its main name. After a restart of the daemon, standby needs
+        // the groups of the running services before it stops or starts any.
+        let units: Vec<&str> = services.iter().map(|it| it.unit.as_str()).collect();
+        let facts = systemd::show(&self.machine, &units)?;
+        for (service, facts) in services.iter_mut().zip(facts) {
+            (service.unit, service.control_group) = (facts.id, facts.control_group);
         }
         let installed = InstalledRelease {
             id: release.id.clone(),
@@ -331,6 +330,7 @@ impl GuestInstance {
                 state.check = Some(Ok(()));
             }
             if state.probes.metrics != probes.metrics {
+                state.tally.is_source_new = state.tally.scraped.0 != GuestCounters::default();
                 state.scrape = None;
             }
             state.probes = probes;

@@ -3,8 +3,6 @@
 //! `journalctl` combines `--lines`, `--since` and `--follow` differently in different versions, so
 //! each step here uses one of them: find where to start, read to the end, and then follow.
 
-use std::io;
-
 use oast_guest_protocol::app::full_unit_name;
 use oast_guest_protocol::{GuestLogLine, GuestLogQuery, GuestRefusalKind, GuestReply};
 
@@ -78,7 +76,7 @@ pub(crate) fn serve(
     };
     match (&query.after, query.last) {
         (Some(cursor), _) => sender.position = LogPosition::After(cursor.clone()),
-        (None, Some(count)) => sender.seek_last(count).map_err(unavailable)?,
+        (None, Some(count)) => sender.seek_last(count)?,
         (None, None) => {}
     }
     sender.send(false)?;
@@ -103,16 +101,22 @@ impl LogSender<'_> {
     }
 
     /// Moves the position to the last `count` lines.
-    fn seek_last(&mut self, count: u32) -> io::Result<()> {
+    fn seek_last(&mut self, count: u32) -> Result<(), RequestError> {
         let mut options = vec!["--reverse".to_owned()];
         let until = self
             .query
             .until_micros
             .filter(|until| *until < sys::wall_micros());
         options.extend(until.map(|until| format!("--until=@{}", until / 1_000_000 + 1)));
-        let mut journal = JournalReader::start(&self.instance.machine, &self.units, &options)?;
+        let journal = JournalReader::start(&self.instance.machine, &self.units, &options);
+        let mut journal = journal.map_err(unavailable)?;
         let mut found = 0;
-        while let Some(entry) = journal.next()?.filter(|entry| !self.is_too_early(entry)) {
+        while let Some(entry) = journal
+            .next()
+            .map_err(unavailable)?
+            .filter(|entry| !self.is_too_early(entry))
+        {
+            self.link.heartbeat()?;
             if self.has_ended(entry.at_micros) {
                 continue;
             }

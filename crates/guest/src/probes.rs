@@ -145,6 +145,7 @@ fn accumulate(tally: &mut BootTally, values: GuestCounters) {
     let (last, last_restarts) = tally.scraped;
     let has_fallen = values.requests < last.requests || values.errors < last.errors;
     let base = match (has_fallen, restarts != last_restarts) {
+        _ if std::mem::take(&mut tally.is_source_new) => values,
         (false, _) => last,
         (true, true) => GuestCounters::default(),
         // Another process of the same service has answered, or one of them was replaced. Counting
@@ -171,5 +172,16 @@ mod tests {
             (tally.counters.requests, tally.counters.errors)
         });
         assert_eq!(sums, [(100, 1), (100, 1), (120, 3), (130, 4), (135, 4)]);
+        tally.is_source_new = true;
+        for requests in [900, 905] {
+            accumulate(
+                &mut tally,
+                GuestCounters {
+                    requests,
+                    errors: 9,
+                },
+            );
+        }
+        assert_eq!((tally.counters.requests, tally.counters.errors), (140, 4));
     }
 }
