@@ -23,6 +23,24 @@ const INPUTS: [&str; 4] = [
     "Cargo.lock",
 ];
 
+/// Variables that describe the outer build. ring's build script runs again when one of them
+/// changes, and everything above it is then compiled again.
+const OUTER_VARIABLES: [&str; 7] = [
+    "DEBUG",
+    "HOST",
+    "NUM_JOBS",
+    "OPT_LEVEL",
+    "OUT_DIR",
+    "PROFILE",
+    "TARGET",
+];
+const OUTER_PREFIXES: [&str; 4] = [
+    "CARGO_CFG_",
+    "CARGO_MANIFEST_",
+    "CARGO_PKG_",
+    "CARGO_PROFILE_",
+];
+
 fn main() -> ExitCode {
     match provide() {
         Ok(()) => ExitCode::SUCCESS,
@@ -87,7 +105,9 @@ fn build(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
         .env("CARGO_INCREMENTAL", "0");
     cargo.env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected");
     for (name, _) in env::vars_os() {
-        if name.to_string_lossy().starts_with("CARGO_PROFILE_") {
+        let text = name.to_string_lossy();
+        let has_prefix = OUTER_PREFIXES.iter().any(|prefix| text.starts_with(prefix));
+        if has_prefix || OUTER_VARIABLES.contains(&&*text) {
             cargo.env_remove(name);
         }
     }
