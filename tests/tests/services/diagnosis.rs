@@ -59,6 +59,17 @@ pub async fn play(shop: &Shop<'_>) -> Result<()> {
         "{}",
         done.said()
     );
+    let typed = shop.cli.clone().typed("one\ntwo\n");
+    let done = typed.run(&[&exec[..], &["wc -l; echo $DATABASE_URL >&2"]].concat())?;
+    let is_masked = done.err.contains("***") && !done.err.contains(SECRET_MARK);
+    ensure!(done.out.trim() == "2" && is_masked, "{}", done.said());
+    let terminal = shop.oast(&format!("fleet exec {PRODUCTION} -t --root -- tty"))?;
+    expect(&terminal, &["/dev/pts/"])?;
+    until("the mark of a command", LONG, async || {
+        let shown = shop.oast(&format!("fleet show {PRODUCTION}"))?;
+        Ok(seen(shown.contains("modified").then_some(()), shown))
+    })
+    .await?;
     expect(&shop.oast("audit")?, &["exec", &name])?;
     expect(
         &shop.oast(&format!("fleet top {PRODUCTION}"))?,

@@ -185,6 +185,12 @@ async fn crash_at_start(shop: &Shop<'_>) -> Result<()> {
     let traffic = clients(shop);
     let shown = rejected(shop, "crash").await?;
     expect(&shown, &["the price list is missing", "web"])?;
+    ensure!(shown.starts_with("Instance "), "no evidence:\n{shown}");
+    let stored = shop.oast(&format!("fleet evidence {PRODUCTION}"))?;
+    expect(
+        &stored,
+        &["exit code", " web | ", "the price list is missing"],
+    )?;
     traffic.map_or(Ok(()), |traffic| traffic.nobody_failed("a crash at start"))
 }
 
@@ -196,7 +202,7 @@ async fn intermittent_errors(shop: &Shop<'_>) -> Result<()> {
     let requests = tokio::spawn(request_pages(shop.farm.api(1)?));
     let shown = rejected(shop, "errors").await;
     requests.abort();
-    expect(&shown?, &["request"])
+    expect(&shown?, &["request", "was replaced after its batch failed"])
 }
 
 /// Keeps requesting pages from the instances in rotation, which needs no load balancer.
