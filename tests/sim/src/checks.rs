@@ -35,6 +35,8 @@ pub struct Checks {
     pub boundary: boundary::Boundary,
     /// A command starts at most once.
     pub commands: commands::Commands,
+    /// Instances that an expiry cannot know of.
+    pub late: expiry::LateInstances,
     /// One leader per term.
     pub leaders: leaders::Leaders,
     /// One vote per member and term.

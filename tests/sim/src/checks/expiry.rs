@@ -1,12 +1,34 @@
 //! No version expires while it is in use, or among the newest that its image keeps.
+//!
+//! An instance that got its version from a call that arrived after its lease had ended does not
+//! count: the leader cannot know of it until the next observation.
+
+use std::collections::BTreeSet;
 
 use oast_model::fleet::VersionRef;
 use oast_model::ledger::Ledger;
-use oast_model::names::ImageName;
+use oast_model::names::{FleetName, ImageName, InstanceName};
 
 use super::Wrong;
-use crate::cloud::Cloud;
+use crate::cloud::{Call, Cloud, Verb};
 use crate::queue::Micros;
+
+/// The instances whose version comes from a late call.
+#[derive(Debug, Default)]
+pub struct LateInstances(BTreeSet<(FleetName, InstanceName)>);
+
+impl LateInstances {
+    /// Observes a call that changed something.
+    pub fn accepted(&mut self, ledger: &Ledger, call: &Call) {
+        if matches!(call.verb, Verb::Create(..) | Verb::Reimage(..)) {
+            let key = (call.fleet.clone(), call.instance.clone());
+            match ledger.leases().contains(&call.token) {
+                true => self.0.remove(&key),
+                false => self.0.insert(key),
+            };
+        }
+    }
+}
 
 /// The versions that must outlive an expiry, each with its use.
 #[derive(Debug)]
@@ -14,7 +36,13 @@ pub struct Protected(Vec<(VersionRef, String)>);
 
 impl Protected {
     /// Reads the state before the command, and what really runs in the cloud.
-    pub fn of(image: &ImageName, ledger: &Ledger, cloud: &Cloud, now: Micros) -> Protected {
+    pub fn of(
+        image: &ImageName,
+        ledger: &Ledger,
+        cloud: &Cloud,
+        late: &LateInstances,
+        now: Micros,
+    ) -> Protected {
         let mut used: Vec<(VersionRef, String)> = Vec::new();
         if let Some(record) = ledger.images().get(image) {
             for (channel, &number) in record.channels.iter().chain(&record.before) {
@@ -35,6 +63,9 @@ impl Protected {
             let by_fleet = |version| (version, format!("fleet {name}"));
             used.extend(versions.into_iter().map(by_fleet));
             for seen in cloud.observe(name, now) {
+                if late.0.contains(&(name.clone(), seen.name.clone())) {
+                    continue;
+                }
                 used.push((seen.version, format!("instance {} of {name}", seen.name)));
             }
         }

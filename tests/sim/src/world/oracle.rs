@@ -210,8 +210,9 @@ impl World {
             };
             let protected = match &request.command {
                 Command::ExpireVersions { image, .. } => {
-                    let ledger = self.oracle.ledger();
-                    Some(expiry::Protected::of(image, ledger, &self.cloud, self.now))
+                    let (ledger, cloud) = (self.oracle.ledger(), &self.cloud);
+                    let late = &self.checks.late;
+                    Some(expiry::Protected::of(image, ledger, cloud, late, self.now))
                 }
                 _ => None,
             };
