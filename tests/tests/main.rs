@@ -1,8 +1,8 @@
 //! Every scenario in one binary, so that it is compiled and linked once. A module is a suite of
 //! `cargo xtask test`.
 
+mod azure_apps;
 mod azure_fleet;
-mod azure_services;
 mod bad_input;
 mod boot;
 mod clients;
