@@ -2,13 +2,17 @@
 
 use std::io::read_to_string;
 use std::net::TcpListener;
+use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use oast_tests::cli::Cli;
 use oast_tests::git::Copy;
 use oast_tests::{debian, need};
 
 use super::shop::{RUN, expect};
 use super::start_farm;
+
+const REBAKES: u32 = 3;
 
 /// Needs longer to stop than an image without `app` gets, and then reports to the test.
 const CLERK: &str = r#"[ -n "$WORD" ] || { echo 'clerk: WORD is not set' >&2; exit 3; }
@@ -125,5 +129,26 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
     reports.set_nonblocking(true)?;
     let report = read_to_string(reports.accept()?.0)?;
     ensure!(report == "filing is done\n", "{report:?}");
+    rebake(&cli, &copy)?;
     farm.finish().await
+}
+
+/// Changes one file, with and without `app`. Both patch the disk; the times are only printed.
+fn rebake(cli: &Cli, copy: &Copy) -> Result<()> {
+    let with_app = pipeline("{ command: bash clerk.sh }", "");
+    let (bake, _) = with_app.split_once("app:\n").context("an app")?;
+    let without = format!("{bake}publish: {{ image: plain, channel: candidate }}\n");
+    for (title, pipeline) in [("with app", &with_app), ("without app", &without)] {
+        for round in 0..REBAKES {
+            let script = format!("# {title} {round}\n{CLERK}");
+            copy.commit(title, &[("oast.yaml", pipeline), ("clerk.sh", &script)])?;
+            let began = Instant::now();
+            cli.good(&["run"])?;
+            let (took, log) = (began.elapsed(), cli.good(&["logs"])?);
+            let times: Vec<&str> = log.lines().filter(|line| line.ends_with(" s")).collect();
+            println!("rebake {title}: {took:.2?} {times:?}");
+            ensure!(!log.contains("make a disk"), "{log}");
+        }
+    }
+    Ok(())
 }
