@@ -522,3 +522,47 @@ fn a_deleted_fleet_leaves_no_secret_and_no_revision() {
     ask(&mut world, release).expect("released");
     assert!(kept_values(&world).is_empty() && world.ledger.revisions.is_empty());
 }
+
+#[test]
+fn an_azure_fleet_without_the_daemon_takes_references_and_what_fits_its_user_data() {
+    let mut world = World::of_version(4);
+    world.commands.app = Some(Box::default());
+    declare(&mut world, spec(1, "")).expect("a new fleet");
+    world.push("c1");
+    world.settle();
+    let choose = |world: &World, env: &str| {
+        let mut fleet = stored(world).clone();
+        let azure = serde_json::json!({"size": "", "subnet": ""});
+        fleet.spec = FleetSpec {
+            provider: ProviderKind::Azure,
+            azure: serde_json::from_value(azure).expect("settings"),
+            ..spec(1, env)
+        };
+        let intent = crate::ledger::SettingsIntent::Declared;
+        let request = fleet.settings_request(world.version(1), intent, "ann");
+        let chosen = world.ledger.choose_settings(&fleet, &request);
+        chosen.map_err(|problem| problem.cause)
+    };
+    let long = |kib: usize| format!("TEXT={}", "x".repeat(kib << 10));
+    assert!(choose(&world, &long(46)).is_ok());
+    let refused = choose(&world, &long(47));
+    assert!(matches!(refused, Err(SettingsMismatch::UserData(_))));
+
+    rotate(&mut world, "stored");
+    let refused = SettingsMismatch::StoredSecret(name("db"));
+    assert_eq!(choose(&world, "DB=@db"), Err(refused));
+    ask(&mut world, delete_secret()).expect("not in use");
+    let url = "https://shop.vault.azure.net/secrets/db/0a1b";
+    let mut mirrored = secret("web-prod", "mirrored");
+    if let Command::StoreSecret(store) = &mut mirrored {
+        store.origin = Some(crate::ledger::VaultOrigin {
+            vault: "shop.vault.azure.net".to_owned(),
+            expires_at: None,
+            reference: Some(url.to_owned()),
+        });
+    }
+    world.farm(mirrored);
+    let secrets = choose(&world, "DB=@db").expect("a reference").content.secrets;
+    let references: Vec<_> = secrets.values().map(|one| one.reference.as_deref()).collect();
+    assert_eq!(references, [Some(url)]);
+}
