@@ -137,7 +137,7 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
 fn rebake(cli: &Cli, copy: &Copy) -> Result<()> {
     let with_app = pipeline("{ command: bash clerk.sh }", "");
     let (bake, _) = with_app.split_once("app:\n").context("an app")?;
-    let without = format!("{bake}publish: {{ image: plain, channel: candidate }}\n");
+    let without = format!("{bake}publish: {{ image: desk, channel: candidate }}\n");
     for (title, pipeline) in [("with app", &with_app), ("without app", &without)] {
         for round in 0..REBAKES {
             let script = format!("# {title} {round}\n{CLERK}");
