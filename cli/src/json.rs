@@ -381,7 +381,7 @@ mod tests {
         let json = serde_json::to_string(&Fleet::from(fleet)).expect("json");
         assert_eq!(
             json,
-            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[]}"#
+            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[]}"#
         );
     }
 

@@ -141,7 +141,7 @@ fn a_fleet_grows_at_once_and_shrinks_to_the_peak_of_ten_minutes() {
     assert_eq!(farm.minutes(1, Some(120)), [2]);
     assert_eq!(farm.minutes(1, Some(290)), [5]);
     assert_eq!(farm.running(1).len(), 5);
-    let change = &farm.fleet().scaling.changes[0];
+    let change = farm.fleet().scaling.changes.last().expect("a change");
     assert_eq!((change.from, change.to), (2, 5));
     assert!(change.cause.to_string().ends_with("target 60%"));
     assert_eq!(farm.minutes(3, Some(170)), [5; 3]);
