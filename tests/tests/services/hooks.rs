@@ -79,7 +79,10 @@ impl Desk<'_> {
         let text = DECLARATION.replace("TARGET", &target);
         let file = self.farm.folder().join("fleet.yaml");
         fs::write(&file, text.replace("CURRENT", word))?;
-        self.oast(&format!("apply -f {} --yes", file.display()))
+        let file = file.to_str().context("a path")?;
+        let done = self.cli.run(&["apply", "-f", file, "--yes"])?;
+        ensure!(done.code == 0, "{}", done.said());
+        Ok(done.said())
     }
 
     /// Waits until the command has started once more.
