@@ -4,6 +4,7 @@
 //! `kind:` is a resource, and any other is a pipeline. The diagnostics are the command's result, so
 //! they go to standard output in every format. The exit code is 1 if a file is unusable.
 
+mod references;
 mod sarif;
 
 use std::io::{IsTerminal, Read, Write};
@@ -66,7 +67,8 @@ pub struct ValidationReport {
 
 /// Validates the files and prints the problems.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    let reports: Vec<ValidationReport> = args.files.iter().map(|file| check(file)).collect();
+    let mut reports: Vec<ValidationReport> = args.files.iter().map(|file| check(file)).collect();
+    references::check(&mut reports);
     show(&reports, args.output)
 }
 

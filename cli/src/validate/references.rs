@@ -1,0 +1,132 @@
+//! Checks the services and commands that fleets name against the pipelines of their images, if both
+//! are among the files.
+
+use std::collections::BTreeSet;
+
+use oast_model::document::{
+    Diagnostic, DiagnosticCode, DiagnosticSeverity, YamlNode, YamlValue, yaml,
+};
+use oast_model::pipeline::{self, Pipeline};
+use oast_model::resource::{self, FleetSpec, Resource};
+
+use super::ValidationReport;
+
+/// The lists of a fleet that name entries of `app`, each with its key in `app`.
+const LISTS: [(&str, &str); 4] = [
+    ("spec.services", "services"),
+    ("spec.hooks.before", "commands"),
+    ("spec.hooks.after", "commands"),
+    ("spec.jobs", "commands"),
+];
+
+/// Adds the problems to the reports of the fleets' files. Invalid files are left out.
+pub(super) fn check(reports: &mut [ValidationReport]) {
+    let pipelines = reports.iter().filter(|report| report.kind == "pipeline");
+    let pipelines: Vec<Pipeline> = pipelines
+        .filter_map(|report| pipeline::parse(&report.file, &report.text).value)
+        .collect();
+    if pipelines.is_empty() {
+        return;
+    }
+    for report in reports.iter_mut().filter(|one| one.kind == "resources") {
+        let resources = resource::parse(&report.file, &report.text).value;
+        let documents = yaml::parse(&report.file, &report.text).documents;
+        for (resource, document) in resources.iter().flatten().zip(&documents) {
+            if let Resource::Fleet(fleet) = resource {
+                let problems = unknown_names(&report.file, fleet, document, &pipelines);
+                report.problems.extend(problems);
+            }
+        }
+    }
+}
+
+fn unknown_names(
+    file: &str,
+    fleet: &FleetSpec,
+    document: &YamlNode,
+    pipelines: &[Pipeline],
+) -> Vec<Diagnostic> {
+    let image = &fleet.channel.image;
+    let publishes = |one: &&Pipeline| one.team == fleet.team && one.publish.image == *image;
+    let publishers: Vec<&Pipeline> = pipelines.iter().filter(publishes).collect();
+    let mut problems = Vec::new();
+    for (path, key) in LISTS.into_iter().filter(|_| !publishers.is_empty()) {
+        let apps = publishers.iter().filter_map(|one| one.app.as_deref());
+        let known: BTreeSet<&String> = match key {
+            "services" => apps.flat_map(|app| app.services.keys()).collect(),
+            _ => apps.flat_map(|app| app.commands.keys()).collect(),
+        };
+        let known: Vec<&str> = known.into_iter().map(String::as_str).collect();
+        for (index, entry) in entries(document, path).iter().enumerate() {
+            let node = entry.get("command").unwrap_or(entry);
+            let Some(name) = node.scalar().filter(|name| !known.contains(name)) else {
+                continue;
+            };
+            problems.push(Diagnostic {
+                code: DiagnosticCode::UnknownValue,
+                severity: DiagnosticSeverity::Error,
+                file: file.to_owned(),
+                place: node.place,
+                path: format!("{path}[{index}]"),
+                message: format!("the pipeline of image `{image}` has no `{name}` in `app.{key}`"),
+                hint: (!known.is_empty()).then(|| format!("it has {}", known.join(", "))),
+            });
+        }
+    }
+    problems
+}
+
+/// The entries of the list at a dotted path.
+fn entries<'a>(document: &'a YamlNode, path: &str) -> &'a [YamlNode] {
+    let list = path.split('.').try_fold(document, YamlNode::get);
+    match list.map(|list| &list.value) {
+        Some(YamlValue::List(entries)) => entries,
+        _ => &[],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::validate::validate_text;
+
+    const PIPELINE: &str = "apiVersion: oast/v1\nname: shop\nteam: shop\n\
+        bake: { from: debian-12, steps: [{ run: make }] }\n\
+        app: { services: { web: { command: serve } }, commands: { migrate: { command: migrate } } }\n\
+        publish: { image: shop, channel: stable }\n";
+
+    fn problems(image: &str, keys: &str) -> Vec<String> {
+        let fleet = format!(
+            "apiVersion: oast/v1\nkind: Fleet\nname: shop\nspec:\n  team: shop\n  provider: local\n  \
+             sets: [{{ name: a, count: 1 }}]\n  channel: {{ image: {image}, channel: stable }}\n  {keys}\n"
+        );
+        let mut reports = [fleet, PIPELINE.to_owned()].map(|text| {
+            let (kind, problems) = validate_text("file", &text);
+            ValidationReport {
+                file: "file".to_owned(),
+                text,
+                kind,
+                problems,
+            }
+        });
+        check(&mut reports);
+        let all = reports.iter().flat_map(|report| &report.problems);
+        all.map(|one| format!("{} {}", one.place.line, one.path))
+            .collect()
+    }
+
+    #[test]
+    fn names_that_the_pipeline_lacks_are_reported_in_the_fleets_file() {
+        let keys = "services: [web, worker]\n  \
+            hooks: { before: [migrate, migrat], after: [{ command: web, when: always }] }\n  \
+            jobs: [{ command: prune, cron: '@daily' }]";
+        let expected = [
+            "9 spec.services[1]",
+            "10 spec.hooks.before[1]",
+            "10 spec.hooks.after[0]",
+            "11 spec.jobs[0]",
+        ];
+        assert_eq!(problems("shop", keys), expected);
+        assert_eq!(problems("another", keys), Vec::<String>::new());
+    }
+}
