@@ -12,7 +12,7 @@ use oast_tests::{debian, need};
 use super::shop::{RUN, expect};
 use super::start_farm;
 
-const REBAKES: u32 = 3;
+const REBAKES: u32 = 4;
 
 /// Needs longer to stop than an image without `app` gets, and then reports to the test.
 const CLERK: &str = r#"[ -n "$WORD" ] || { echo 'clerk: WORD is not set' >&2; exit 3; }
@@ -133,7 +133,7 @@ async fn an_app_is_baked_tested_with_its_own_settings_and_given_time_to_stop() -
     farm.finish().await
 }
 
-/// Changes one file, with and without `app`. Both patch the disk; the times are only printed.
+/// Changes one file, with and without `app`. Both patch the disk once; the times are only printed.
 fn rebake(cli: &Cli, copy: &Copy) -> Result<()> {
     let with_app = pipeline("{ command: bash clerk.sh }", "");
     let (bake, _) = with_app.split_once("app:\n").context("an app")?;
@@ -147,7 +147,8 @@ fn rebake(cli: &Cli, copy: &Copy) -> Result<()> {
             let (took, log) = (began.elapsed(), cli.good(&["logs"])?);
             let times: Vec<&str> = log.lines().filter(|line| line.ends_with(" s")).collect();
             println!("rebake {title}: {took:.2?} {times:?}");
-            ensure!(!log.contains("make a disk"), "{log}");
+            let patches = log.matches("patch the disk").count();
+            ensure!(patches == 1 && !log.contains("make a disk"), "{log}");
         }
     }
     Ok(())

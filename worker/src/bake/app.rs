@@ -14,6 +14,10 @@ use super::ActiveBake;
 use crate::check::quoted;
 use crate::runner::AttemptError;
 
+mod order;
+
+pub(super) use order::{is_app_layer, lower_app_layer};
+
 /// Lists the layer's files, so that an image that is built on this one can replace them.
 const FILE_LIST: &str = "/usr/lib/oast/files";
 

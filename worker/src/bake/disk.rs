@@ -35,6 +35,7 @@ use oast_model::pipeline::Arch;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::app::is_app_layer;
 use super::cache::{CacheError, open_folder};
 use super::sbom;
 
@@ -397,6 +398,8 @@ impl DiskCache {
             copy: &|from, to| self.copy(from, to),
         };
         let to = (from + 1).max(chain.anchor.min(all));
+        // The disk just below the layer of `app` would never be used again.
+        let to = to + usize::from(chain.layers.get(to).is_some_and(is_app_layer));
         say(format!("patch the disk up to layer {to} of {all}"));
         let (layers, path) = (&chain.layers[..to], &paths[to - 1]);
         let written = match &chain.boot {

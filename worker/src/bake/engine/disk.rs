@@ -15,6 +15,7 @@ use tracing::debug;
 
 use super::keep::StoredLayer;
 use super::{BaseContext, SandboxBackend};
+use crate::bake::app::lower_app_layer;
 use crate::bake::disk::{BootOrigin, BuiltDisk, DiskCache, DiskInputs};
 use crate::bake::sbom;
 use crate::runner::AttemptError;
@@ -106,7 +107,11 @@ impl SandboxBackend<'_> {
 
     /// Builds the disk of all layers.
     pub(super) async fn disk(&self, context: &BaseContext) -> Result<BuiltDisk, AttemptError> {
-        let chain = self.chain(context).await?;
+        let mut chain = self.chain(context).await?;
+        let last_step = self.request.bake.steps.last();
+        if last_step.is_some_and(|step| matches!(step.action, StepAction::App(_))) {
+            lower_app_layer(&mut chain, self.last_run());
+        }
         let disks = self.engine.disks.clone();
         let log = self.attempt.log.clone();
         let last = u16::try_from(self.finished.len()).unwrap_or(u16::MAX) - 1;
