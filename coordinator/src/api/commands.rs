@@ -10,7 +10,7 @@ use oast_model::task::{CommandEnd, CommandStage, InstanceCommand, Task};
 use oast_model::time::Timestamp;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
 use super::fleets::find_fleet;
@@ -43,6 +43,8 @@ impl ApiService {
                 ));
             }
         };
+        let missing = fleet.good.as_ref().zip(command.name());
+        let missing = missing.and_then(|(good, command)| view.command_of(good, command).err());
         let start = CommandStart::Manual {
             command,
             timeout: (asked.timeout_ms > 0).then(|| TimeSpan::from_millis(asked.timeout_ms)),
@@ -50,7 +52,14 @@ impl ApiService {
         };
         let fleet = name.clone();
         let written = self.write(caller, id, Command::StartCommand { fleet, start });
-        let CommandReply::Task(task) = written.await?.answer else {
+        // The ledger decides first, so that a missing role is reported as such.
+        let written = written.await.map_err(|refusal| match missing {
+            Some(problem) if refusal.message() == problem => {
+                status::error(Code::NotFound, "NOT_FOUND", problem)
+            }
+            _ => refusal,
+        });
+        let CommandReply::Task(task) = written?.answer else {
             return Err(request_id_reused());
         };
         self.read_execution(caller, &name, ExecutionId(task.seq))

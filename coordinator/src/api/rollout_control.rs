@@ -189,6 +189,9 @@ impl ApiService {
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
         let findings = seen.findings.iter().map(ToString::to_string);
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
+        let missing = view.missing_command(&fleet.spec, &version);
+        let missing = missing.filter(|_| view.check_commands(fleet, &request).is_err());
+        warnings.extend(missing.filter(|missing| !problem.contains(missing)));
         warnings.extend(early_deletions(&fleet.spec, &plan, &seen));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);

@@ -75,8 +75,12 @@ impl Desk<'_> {
     }
 
     fn declare(&self, word: &str) -> Result<String> {
+        self.apply(DECLARATION, word)
+    }
+
+    fn apply(&self, declaration: &str, word: &str) -> Result<String> {
         let target = self.starts.local_addr()?.to_string();
-        let text = DECLARATION.replace("TARGET", &target);
+        let text = declaration.replace("TARGET", &target);
         let file = self.farm.folder().join("fleet.yaml");
         fs::write(&file, text.replace("CURRENT", word))?;
         let file = file.to_str().context("a path")?;
@@ -236,6 +240,9 @@ async fn deletion(desk: &Desk<'_>) -> Result<()> {
     ensure!(output == "lost\n", "{output}");
     desk.oast("fleet run desk migrate --detach")?;
     let _command = desk.started().await?;
+    let typo = desk.cli.run(&["fleet", "run", FLEET, "migrat"])?;
+    expect(&typo.said(), &["NOT_FOUND", "which has migrate"])?;
+    desk.apply(&DECLARATION.replace("count: 1", "count: 0"), "lost")?;
     desk.oast("resource delete fleet desk --yes")?;
     desk.cleaned_up().await
 }

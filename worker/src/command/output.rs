@@ -69,12 +69,24 @@ impl<'a> CommandOutput<'a> {
         self.partial.clear();
     }
 
-    /// The line near the end that names an error, or else the last one that is not empty.
     pub(super) fn error_line(&mut self) -> String {
-        let lines = &*self.last.make_contiguous();
-        let last = lines.iter().rfind(|line| !line.trim().is_empty());
-        let line = excerpt::error_line(lines).or_else(|| last.map(String::as_str));
-        summary(line.unwrap_or_default())
+        summary(last_error(self.last.make_contiguous()).unwrap_or_default())
+    }
+}
+
+/// The last line that names an error, or else the last one that is not empty. Indented lines are
+/// usually stack frames, whose source code can look like an error.
+fn last_error(lines: &[String]) -> Option<&str> {
+    let is_error = |line: &String| {
+        !terminal::plain(line).starts_with(char::is_whitespace) && excerpt::names_error(line)
+    };
+    match lines.iter().rposition(is_error) {
+        // The header of a Python stack stands for the exception after it.
+        Some(last) => excerpt::error_line(&lines[last..]),
+        None => lines
+            .iter()
+            .rfind(|line| !line.trim().is_empty())
+            .map(String::as_str),
     }
 }
 
@@ -85,4 +97,32 @@ pub(super) fn summary(text: &str) -> String {
     chars
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_error_is_the_exception_and_no_line_of_its_stack() {
+        let header = "Traceback (most recent call last):";
+        let frame = "    with self.wrap_database_errors:";
+        let duplicate = "django.db.utils.IntegrityError: could not create unique index";
+        let missing = "shop.models.DoesNotExist: no such order";
+        for (lines, expected) in [
+            (
+                &[frame, duplicate, "DETAIL:  Key (a)=(1)", ""][..],
+                duplicate,
+            ),
+            (&["OSError: 2", header, frame, missing, "bye"], missing),
+            (&[frame, missing, ""], missing),
+            (
+                &["error: retrying", "fatal: gave up", "bye"],
+                "fatal: gave up",
+            ),
+        ] {
+            let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
+            assert_eq!(last_error(&lines), Some(expected));
+        }
+    }
 }

@@ -545,6 +545,10 @@ pub(super) fn finish(
             }
             Ok(())
         }
+        // Stored text: replicas of all versions must produce the same bytes.
+        RolloutPhase::RolledBack if rollout.hooks.has_begun() && rollout.batches.is_empty() => Err(
+            format!("no instance of fleet `{}` changed: {why}", rollout.fleet),
+        ),
         RolloutPhase::RolledBack => {
             let back = rollout
                 .old_release()
