@@ -10,7 +10,7 @@ use crate::rng::Rng;
 /// The time for which a load lasts.
 const LOAD_PERIOD: Micros = 3 * SECOND;
 /// From this time on the fleets are idle, so that the world can converge.
-const LOAD_END: Micros = 45 * SECOND;
+const LOAD_END: Micros = 72 * SECOND;
 /// The instances that each set may have above its `count`.
 const HEADROOM: u32 = 2;
 

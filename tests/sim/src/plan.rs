@@ -129,7 +129,7 @@ impl Plan {
         self.starts_current() && Rng::new(self.seed).fork("azure").chance(400)
     }
 
-    /// Whether the last team's fleets scale with their load.
+    /// Whether the fleets scale with their load.
     pub fn scales(&self) -> bool {
         self.starts_current() && Rng::new(self.seed).fork("scale").chance(500)
     }

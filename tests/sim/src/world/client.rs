@@ -228,7 +228,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
         hooks: super::commands::hooks(plan),
         jobs: super::commands::jobs(plan),
     };
-    if plan.scales() && number == TEAMS - 1 {
+    if plan.scales() {
         crate::load::make_scalable(&mut fleet);
     }
     Resource::Fleet(fleet)
