@@ -14,8 +14,10 @@ use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
 use super::{CheckTarget, GuestOutput, PAUSE, has_settled, name, quoted};
 use crate::runner::AttemptError;
 
-/// The fleet and the version that services see in a test.
-const TEST_NAME: &str = "test";
+/// The fleet that services see in a test.
+const TEST_FLEET: &str = "test";
+/// The version and release that they see. The image has no number yet.
+const TEST_VERSION: &str = "test:0";
 /// The longest wait for the image's other units, such as a database, before the services start.
 const BOOT_WAIT: Duration = Duration::from_secs(30);
 /// The longest wait for services that lack settings.
@@ -71,16 +73,15 @@ pub async fn start_app(
         let mut allowed = test.allow_failed_units.iter();
         allowed.any(|name| is_same_unit(name, unit))
     };
+    for line in started.output.lines() {
+        told(line.to_owned());
+    }
     if started.status == 0 {
         told("app: its services run".to_owned());
     } else if !missing.is_empty() {
         told(format!(
             "warning: the services did not start, and the test gives them no {missing}; add `settings` to the test"
         ));
-        started
-            .output
-            .lines()
-            .for_each(|line| told(line.to_owned()));
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
             if is_skipped {
@@ -89,10 +90,11 @@ pub async fn start_app(
             !is_skipped
         });
     } else if !units.iter().any(is_allowed) {
-        return Err(failure(
-            "the services of `app` did not start in the boot test",
-            &started,
-        ));
+        // The daemon's first line names the service and its exit.
+        let first = started.output.lines().next().unwrap_or_default();
+        let cause = first.split_once("error: ").map_or(first, |(_, rest)| rest);
+        let reason = format!("the services of `app` did not start in the boot test: {cause}");
+        return Err(failure(&reason, &started));
     }
     // Otherwise the last part of the test decides whether the failed unit is an allowed one.
     Ok(rest)
@@ -136,6 +138,12 @@ fn release(settings: &TestSettings) -> GuestRelease {
         value: value.clone(),
         secret: false,
     });
+    // The daemon derives Oast's other variables itself.
+    let own = GuestVariable {
+        name: "OAST_RELEASE".to_owned(),
+        value: TEST_VERSION.to_owned(),
+        secret: false,
+    };
     let files = settings.files.iter().map(|(name, content)| GuestFile {
         name: name.clone(),
         content: content.as_bytes().into(),
@@ -143,11 +151,11 @@ fn release(settings: &TestSettings) -> GuestRelease {
     });
     GuestRelease {
         id: GuestReleaseId {
-            fleet: TEST_NAME.to_owned(),
-            version: TEST_NAME.to_owned(),
+            fleet: TEST_FLEET.to_owned(),
+            version: TEST_VERSION.to_owned(),
             ..GuestReleaseId::default()
         },
-        variables: variables.collect(),
+        variables: variables.chain([own]).collect(),
         files: files.collect(),
         ..GuestRelease::default()
     }
@@ -242,6 +250,8 @@ mod tests {
         let (result, said) = start("settings: { env: { DB: \"it's\" } }, before: [seed]").await;
         assert!(said.contains(r#""value":"it'\''s""#), "{said}");
         assert!(said.contains("install --before 'seed'"), "{said}");
+        assert!(said.contains("OAST_RELEASE"), "{said}");
+        assert!(said.ends_with("web: no database"), "{said}");
         assert!(
             matches!(&result, Err(AttemptError::Failed { details, .. }) if details == &["web: no database"]),
             "{result:?}"
