@@ -214,7 +214,9 @@ async fn request_pages(api: Api) -> Result<()> {
         let fleet = api.fleets().get_fleet(call(request)).await?.into_inner();
         for instance in fleet.instances.iter().filter(|one| one.in_rotation) {
             // An instance that is being replaced does not answer.
-            let _ = (0..5).try_for_each(|_| http::get(&instance.direct, "/").map(drop));
+            let ask = || (0..5).try_for_each(|_| http::get(&instance.direct, "/").map(drop));
+            // On the simulated Azure, this runtime also carries the requests.
+            let _ = tokio::task::block_in_place(ask);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
