@@ -191,6 +191,12 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         {
             "`oast resource list` shows what there is; `oast apply -f FILE` makes it"
         }
+        (Code::FailedPrecondition, _) if message.contains("is barred there") => {
+            "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
+        }
+        (Code::FailedPrecondition, _) if message.contains("has published its image") => {
+            "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
+        }
         (Code::Aborted, Some("MOVED")) => {
             "it was modified concurrently: run the command again to see the new state"
         }
@@ -275,5 +281,17 @@ mod tests {
             (shown.exit, shown.hint.as_deref()),
             (ProcessExit::Usage, Some("yes"))
         );
+    }
+
+    #[test]
+    fn refusals_after_a_failed_rollout_name_the_command_that_repeats_it() {
+        let run = "r-160".parse().unwrap();
+        for message in [
+            "shop:2 was rolled back on fleet `stg` and is barred there".to_owned(),
+            oast_model::ledger::RetryProblem::Published { run }.to_string(),
+        ] {
+            let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", &message)).hint;
+            assert!(hint.unwrap().contains("oast rollout retry"), "{message}");
+        }
     }
 }

@@ -20,11 +20,46 @@ impl v1::Rollout {
     pub fn new_release(&self) -> String {
         name(&self.to, self.to_revision)
     }
+
+    /// The settings revision that one of its batches brings.
+    pub fn batch_revision(&self, batch: &v1::Batch) -> u64 {
+        match batch.kind.as_str() {
+            "rollback" => self.from_revision,
+            _ => self.to_revision,
+        }
+    }
+
+    /// The release that one of its batches brings.
+    pub fn batch_release(&self, batch: &v1::Batch) -> String {
+        name(&batch.version, self.batch_revision(batch))
+    }
 }
 
 impl v1::Instance {
     /// The release that the instance has; empty if that is unknown.
     pub fn release_name(&self) -> String {
         name(&self.version, self.settings_revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollback_batch_brings_the_old_settings() {
+        let rollout = v1::Rollout {
+            from_revision: 2,
+            to_revision: 3,
+            ..v1::Rollout::default()
+        };
+        for (kind, release) in [("canary", "web:1+3"), ("rollback", "web:1+2")] {
+            let batch = v1::Batch {
+                kind: kind.into(),
+                version: "web:1".into(),
+                ..v1::Batch::default()
+            };
+            assert_eq!(rollout.batch_release(&batch), release);
+        }
     }
 }

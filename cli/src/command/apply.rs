@@ -13,12 +13,13 @@ use oast_model::resource::{Resource, ResourceKind, file};
 use oast_proto::v1;
 
 use super::block_on;
-use super::watch::await_rollout;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{DECLINED, OutputArgs, confirm, count, note, plain};
+
+mod wait;
 
 /// Create or update fleets, repositories and teams from a file
 #[derive(Debug, clap::Args)]
@@ -32,7 +33,7 @@ pub struct Args {
     /// Keep changed settings of fleets for their next version, instead of rolling them out
     #[arg(long)]
     hold: bool,
-    /// Wait for the rollouts that changed settings start, and fail if one does
+    /// Wait until the fleets run these settings, and fail if one does not
     #[arg(long, conflicts_with_all = ["hold", "dry_run"])]
     wait: bool,
     /// Skip the confirmation
@@ -98,7 +99,7 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
         if open == 0 {
             note("Nothing to change.");
         }
-        return print_results(args.output, shown);
+        return finish(args, &client, shown).await;
     }
     if !confirm(&format!("Apply {}?", count(open, "change")), args.yes)? {
         return Ok(DECLINED);
@@ -139,38 +140,28 @@ async fn apply(args: &Args, wanted: &[Resource]) -> anyhow::Result<ProcessExit> 
             }
         }
     }
-    let exit = match args.wait {
-        true => await_rollouts(&client, &done).await?,
-        false => ProcessExit::Ok,
-    };
-    print_results(args.output, done)?;
-    Ok(exit)
+    finish(args, &client, done).await
 }
 
-/// Follows the rollouts that an apply has started, and fails if one of them does.
-async fn await_rollouts(
+/// Waits if that was asked for, also when nothing has changed, and prints the results.
+async fn finish(
+    args: &Args,
     client: &FarmClient,
-    applied: &[v1::ApplyResourceResponse],
+    answers: Vec<v1::ApplyResourceResponse>,
 ) -> anyhow::Result<ProcessExit> {
-    let mut worst = ProcessExit::Ok;
-    for answer in applied.iter().filter(|answer| !answer.rollout.is_empty()) {
-        match await_rollout(client, &answer.rollout, None, None).await? {
-            (exit, None) => return Ok(exit),
-            (ProcessExit::Ok, _) => {}
-            (exit, Some(rollout)) => {
-                note(super::rollout::detail(&rollout).trim_end());
-                worst = exit;
-            }
-        }
-    }
-    Ok(worst)
+    let exit = match args.wait {
+        true => wait::for_settings(client, &answers).await?,
+        false => ProcessExit::Ok,
+    };
+    print_results(args.output, answers)?;
+    Ok(exit)
 }
 
 /// Prints machine-readable output. The text output has already been printed.
 fn print_results(
     output: OutputArgs,
     answers: Vec<v1::ApplyResourceResponse>,
-) -> anyhow::Result<ProcessExit> {
+) -> anyhow::Result<()> {
     if !output.is_text() {
         let answers: Vec<_> = answers
             .into_iter()
@@ -178,7 +169,7 @@ fn print_results(
             .collect();
         output.list(&answers, |answer| &answer.name, "", |_| String::new())?;
     }
-    Ok(ProcessExit::Ok)
+    Ok(())
 }
 
 /// Requests the diff, or applies the change if a revision is given.
@@ -236,7 +227,7 @@ fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
     for change in &answer.changes {
         let path = plain(&change.path);
         let pad = " ".repeat(width.saturating_sub(path.chars().count()));
-        let (before, after) = (plain(&change.before), plain(&change.after));
+        let (before, after) = (visible(&change.before), visible(&change.after));
         let line = match (before.is_empty(), after.is_empty()) {
             (true, _) => format!("\u{1b}[32m  + {path}\u{1b}[0m{pad}  {after}\n"),
             (false, true) => format!("\u{1b}[31m  - {path}\u{1b}[0m{pad}  {before}\n"),
@@ -245,6 +236,14 @@ fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
         text.push_str(&line);
     }
     text
+}
+
+/// A value on one line. It is quoted and escaped if a part of it would be invisible.
+fn visible(value: &str) -> String {
+    match value.trim() == value && !value.contains('\n') && plain(value) == value {
+        true => value.to_owned(),
+        false => format!("{value:?}"),
+    }
 }
 
 #[cfg(test)]
@@ -272,5 +271,19 @@ mod tests {
             plain(&render_diff(&answer)),
             "~ Fleet web\n  ~ count          6 -> 8\n  + drain.timeout  5s\n  - health.http    /\n"
         );
+    }
+
+    #[test]
+    fn values_with_invisible_parts_are_quoted() {
+        for (value, shown) in [
+            ("", ""),
+            ("a \"b\" ü", "a \"b\" ü"),
+            ("l1\nl2 ü", r#""l1\nl2 ü""#),
+            ("end ", r#""end ""#),
+            ("a\tb", r#""a\tb""#),
+            ("\u{1b}[2Jx", r#""\u{1b}[2Jx""#),
+        ] {
+            assert_eq!(visible(value), shown);
+        }
     }
 }

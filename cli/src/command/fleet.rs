@@ -261,6 +261,29 @@ fn unreleased_settings(fleet: &json::Fleet) -> String {
     }
 }
 
+fn blocked_settings(fleet: &json::Fleet) -> String {
+    let revisions = fleet.blocked_revisions.iter();
+    let revisions: Vec<String> = revisions.map(|revision| format!("+{revision}")).collect();
+    match revisions.is_empty() {
+        true => String::new(),
+        false => format!(
+            "settings {} (change them, or `oast rollout start {} {} --again`)",
+            revisions.join(", "),
+            fleet.name,
+            fleet.good
+        ),
+    }
+}
+
+/// How to repeat the last rollout, if it has failed and a version is blocked.
+fn retry_advice(fleet: &json::Fleet) -> String {
+    let has_failed = matches!(fleet.last_phase.as_str(), "rolled_back" | "failed");
+    match has_failed && fleet.active_rollout.is_empty() && !fleet.barred.is_empty() {
+        true => format!("oast rollout retry {}", fleet.last_rollout),
+        false => String::new(),
+    }
+}
+
 fn outdated_secrets(fleet: &json::Fleet) -> String {
     match fleet.outdated_secrets.as_slice() {
         [] => String::new(),
@@ -288,9 +311,6 @@ fn detail(fleet: &json::Fleet) -> String {
             false => dash(&release),
         }
     };
-    let blocked = fleet.blocked_revisions.iter();
-    let blocked = blocked.map(|revision| format!("settings {revision}"));
-    let barred: Vec<String> = fleet.barred.iter().cloned().chain(blocked).collect();
     let rollout = match (fleet.active_rollout.as_str(), fleet.last_rollout.as_str()) {
         ("", "") => String::new(),
         ("", last) => format!("{last} ({})", fleet.last_phase.replace('_', " ")),
@@ -328,10 +348,12 @@ fn detail(fleet: &json::Fleet) -> String {
             "Rollback to",
             release::name(&fleet.previous_good, fleet.previous_revision),
         ),
-        ("Barred", barred.join(", ")),
+        ("Barred", fleet.barred.join(", ")),
+        ("Blocked", blocked_settings(fleet)),
         ("Settings", unreleased_settings(fleet)),
         ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
+        ("Retry", retry_advice(fleet)),
         ("Next", fleet.requested.clone()),
         ("Dropped", fleet.dropped.clone()),
         ("Policy", fleet.policy.join("; ")),
@@ -456,5 +478,24 @@ web-prod-1  web:2    running  unhealthy, drained  127.0.0.1:9000  0
             [rollout_state(&fleet), health(&fleet)],
             ["ro-9 active", "0/1"]
         );
+    }
+
+    #[test]
+    fn blocked_versions_and_settings_come_with_the_way_to_try_them_again() {
+        let text = detail(&json::Fleet::from(v1::Fleet {
+            name: "stg".into(),
+            good: "shop:1".into(),
+            barred: vec!["shop:2".into()],
+            blocked_revisions: vec![3],
+            last_rollout: "ro-9".into(),
+            last_phase: "rolled_back".into(),
+            ..v1::Fleet::default()
+        }));
+        for part in [
+            "settings +3 (change them, or `oast rollout start stg shop:1 --again`)",
+            "oast rollout retry ro-9",
+        ] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
     }
 }

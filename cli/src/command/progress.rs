@@ -191,7 +191,7 @@ impl ProgressPrinter {
                     phase(&batch.phase),
                     plain(&batch.kind),
                     count(batch.instances.len(), "instance"),
-                    batch.version
+                    rollout.batch_release(batch)
                 ));
             }
         }

@@ -618,10 +618,7 @@ pub fn detail(rollout: &v1::Rollout) -> String {
             "\n{} {} to {}: {}",
             phase(&batch.phase),
             plain(&batch.kind),
-            match batch.kind.as_str() {
-                "rollback" => release::name(&batch.version, rollout.from_revision),
-                _ => release::name(&batch.version, rollout.to_revision),
-            },
+            rollout.batch_release(batch),
             plain(&batch.instances.join(", "))
         );
         if !batch.route.is_empty() {

@@ -513,7 +513,7 @@ fn fleet_results(run: &v1::Run) -> String {
 
 /// Renders all details of a run as text.
 fn detail(run: &v1::Run) -> String {
-    let dirty = if run.dirty { " with changes" } else { "" };
+    let commit = listing::marked_commit(&run.commit, run.dirty, " with changes");
     let source = match (run.repository.as_str(), run.branch.as_str()) {
         ("", _) => String::new(),
         (repository, "") => repository.to_owned(),
@@ -530,7 +530,7 @@ fn detail(run: &v1::Run) -> String {
         ("Team", run.team.clone()),
         ("Pipeline", run.pipeline.clone()),
         ("Repository", source),
-        ("Commit", format!("{}{dirty}", run.commit)),
+        ("Commit", commit),
         ("Subject", run.subject.clone()),
         ("Author", run.author.clone()),
         ("Cause", run.cause.clone()),

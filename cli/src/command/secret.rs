@@ -147,11 +147,11 @@ async fn set(
         read_piped_secret()?
     };
     if value.expose().is_empty() {
-        return Err(CliError::usage("the value is empty")
-            .hint(format!(
-                "pipe it in, such as `pass show {name} | oast secret set {name}`"
-            ))
-            .into());
+        let team = connect.explicit_team();
+        let scope = scope_flags(fleet, team.as_deref(), limit.as_ref(), pipelines.as_ref());
+        let hint =
+            format!("pipe it in, such as `pass show {name} | oast secret set {name}{scope}`");
+        return Err(CliError::usage("the value is empty").hint(hint).into());
     }
     let request_id = random::request_id();
     let secret = client
@@ -179,6 +179,25 @@ async fn set(
         note(advice);
     }
     Ok(ProcessExit::Ok)
+}
+
+/// The flags that limit who receives a secret, so that a suggested command does not widen that.
+fn scope_flags(
+    fleet: Option<&FleetName>,
+    team: Option<&str>,
+    limit: Option<&v1::Branches>,
+    pipelines: Option<&v1::SecretPipelines>,
+) -> String {
+    let mut flags = Vec::new();
+    flags.extend(fleet.map(|fleet| format!(" --fleet {fleet}")));
+    flags.extend(team.map(|team| format!(" --team {team}")));
+    for pattern in limit.into_iter().flat_map(|limit| &limit.patterns) {
+        flags.push(format!(" --branch '{}'", pattern.replace('\'', r"'\''")));
+    }
+    for name in pipelines.into_iter().flat_map(|limit| &limit.names) {
+        flags.push(format!(" --pipeline {name}"));
+    }
+    flags.concat()
 }
 
 /// Names the fleet that runs an older version of the secret.
@@ -451,5 +470,21 @@ mod tests {
         ] {
             assert_eq!(without_line_break(given.into()), kept.as_bytes());
         }
+    }
+
+    #[test]
+    fn a_suggested_command_keeps_the_secrets_scope() {
+        let fleet: FleetName = "prd".parse().unwrap();
+        assert_eq!(scope_flags(Some(&fleet), None, None, None), " --fleet prd");
+        let limit = v1::Branches {
+            patterns: vec!["release/*".into()],
+        };
+        let pipelines = v1::SecretPipelines {
+            names: vec!["web".into()],
+        };
+        assert_eq!(
+            scope_flags(None, Some("shop"), Some(&limit), Some(&pipelines)),
+            " --team shop --branch 'release/*' --pipeline web"
+        );
     }
 }

@@ -160,7 +160,7 @@ impl RunTeller {
                 "{} batch: {} to {}",
                 batch.kind,
                 batch.instances.join(", "),
-                batch.version
+                rollout.batch_release(batch)
             );
             match batch.phase.as_str() {
                 "passed" => self.print_once(&format!("batch {place}"), &format!("✔ {what}")),

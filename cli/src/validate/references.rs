@@ -1,5 +1,5 @@
-//! Checks the services and commands that fleets name against the pipelines of their images, if both
-//! are among the files.
+//! Checks the services, commands and settings of fleets against the pipelines of their images, if
+//! both are among the files.
 
 use std::collections::BTreeSet;
 
@@ -73,7 +73,35 @@ fn unknown_names(
             });
         }
     }
+    for name in unset_needs(fleet, &publishers) {
+        let spec = document.get("spec").unwrap_or(document);
+        problems.push(Diagnostic {
+            code: DiagnosticCode::MissingKey,
+            severity: DiagnosticSeverity::Error,
+            file: file.to_owned(),
+            place: spec.get("settings").unwrap_or(spec).place,
+            path: "spec.settings".to_owned(),
+            message: format!("the pipeline of image `{image}` needs `{name}`, which is not set"),
+            hint: Some("add it to `settings.env` or `settings.files`".to_owned()),
+        });
+    }
     problems
+}
+
+/// The names that every pipeline of the fleet's image needs, and that the fleet does not set.
+fn unset_needs<'a>(fleet: &FleetSpec, publishers: &[&'a Pipeline]) -> Vec<&'a String> {
+    let needs = |one: &&'a Pipeline| -> &'a [String] {
+        match &one.app {
+            Some(app) => &app.needs,
+            None => &[],
+        }
+    };
+    let lists: Vec<&'a [String]> = publishers.iter().map(needs).collect();
+    let first = lists.first().copied().unwrap_or_default();
+    let unset = first.iter().filter(|name| !fleet.settings.has(name));
+    unset
+        .filter(|name| lists.iter().all(|list| list.contains(*name)))
+        .collect()
 }
 
 /// The entries of the list at a dotted path.
@@ -92,7 +120,7 @@ mod tests {
 
     const PIPELINE: &str = "apiVersion: oast/v1\nname: shop\nteam: shop\n\
         bake: { from: debian-12, steps: [{ run: make }] }\n\
-        app: { services: { web: { command: serve } }, commands: { migrate: { command: migrate } } }\n\
+        app: { needs: [DB], services: { web: { command: serve } }, commands: { migrate: { command: migrate } } }\n\
         publish: { image: shop, channel: stable }\n";
 
     fn problems(image: &str, keys: &str) -> Vec<String> {
@@ -119,7 +147,7 @@ mod tests {
     fn names_that_the_pipeline_lacks_are_reported_in_the_fleets_file() {
         let keys = "services: [web, worker]\n  \
             hooks: { before: [migrate, migrat], after: [{ command: web, when: always }] }\n  \
-            jobs: [{ command: prune, cron: '@daily' }]";
+            jobs: [{ command: prune, cron: '@daily' }]\n  settings: { env: { DB: x } }";
         let expected = [
             "9 spec.services[1]",
             "10 spec.hooks.before[1]",
@@ -128,5 +156,14 @@ mod tests {
         ];
         assert_eq!(problems("shop", keys), expected);
         assert_eq!(problems("another", keys), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_setting_that_the_pipeline_needs_must_be_set() {
+        let unset = "settings: { env: { LOG: info } }";
+        assert_eq!(problems("shop", unset), ["9 spec.settings"]);
+        assert_eq!(problems("another", unset), Vec::<String>::new());
+        let as_file = "settings: { files: { DB: x } }";
+        assert_eq!(problems("shop", as_file), Vec::<String>::new());
     }
 }

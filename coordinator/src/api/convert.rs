@@ -290,7 +290,7 @@ pub(super) fn fleet(
     let seen = seen.filter(|seen| seen.error.is_none());
     let failed = fleet.last.as_ref();
     let previous = ledger.rollback_target(fleet);
-    let blocked = fleet.releases.blocked.iter();
+    let blocked = ledger.blocks_in_effect(fleet);
     let unreleased = ledger.unreleased_changes(fleet);
     let outdated = ledger.outdated_secrets(fleet);
     v1::Fleet {
@@ -311,7 +311,7 @@ pub(super) fn fleet(
         previous_revision: previous.map_or(0, |to| ledger.rollback_revision(fleet, &to).0),
         target_revision: ledger.target_revision(fleet).0,
         good_revision: fleet.releases.good.0,
-        blocked_revisions: blocked.map(|blocked| blocked.revision.0).collect(),
+        blocked_revisions: blocked.iter().map(|revision| revision.0).collect(),
         unreleased_settings: unreleased.iter().map(ToString::to_string).collect(),
         settings_queued: fleet.releases.pending.is_some(),
         outdated_secrets: outdated.iter().map(ToString::to_string).collect(),

@@ -1,10 +1,13 @@
 //! What applying a fleet means for its settings: the plan, the rollout, or why they wait.
 
-use oast_model::ledger::{FleetRecord, Ledger, RolloutRequest, RolloutSettings};
+use oast_model::ledger::{
+    CommandRejection, FleetRecord, Ledger, RolloutRequest, RolloutSettings, SettingsIntent,
+};
+use oast_model::release::SettingsMismatch;
 use oast_model::resource::{FleetSpec, Resource};
 use oast_model::rollout::forecast;
 use oast_proto::v1;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
 use super::rollout_control::plan_to_proto;
@@ -32,7 +35,7 @@ impl ApiService {
         fleet: &FleetRecord,
     ) -> Result<Option<v1::RolloutPlan>, Status> {
         let request = view.declared_request(fleet, &caller.principal.name);
-        let request = request.map_err(|rejection| status::rejected(&rejection))?;
+        let request = request.map_err(|rejection| refusal(view, fleet, &rejection))?;
         let request = request.filter(|_| fleet.active.is_none());
         Ok(request.and_then(|request| self.forecast_settings(view, fleet, &request)))
     }
@@ -66,6 +69,31 @@ impl ApiService {
         let warnings = frozen.into_iter().chain(findings).collect();
         let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
         Some(with_settings(plan, &settings))
+    }
+}
+
+/// Refuses new settings with all that is wrong with them.
+fn refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> Status {
+    let CommandRejection::Settings(problem) = rejection else {
+        return status::rejected(rejection);
+    };
+    let message = match problem.cause {
+        // `--again` tries the stored settings, which are not these yet.
+        SettingsMismatch::Blocked(_) => format!("{problem} after `oast apply --hold`"),
+        _ => {
+            let version = problem.version.clone();
+            let request = fleet.settings_request(version, SettingsIntent::Declared, "");
+            list_obstacles(&view.release_obstacles(fleet, &request))
+        }
+    };
+    status::error(Code::FailedPrecondition, "FORBIDDEN", message)
+}
+
+/// One obstacle as it is, or several with a line for each.
+pub(super) fn list_obstacles(found: &[String]) -> String {
+    match found {
+        [] | [_] => found.concat(),
+        _ => format!("{} obstacles:\n- {}", found.len(), found.join("\n- ")),
     }
 }
 

@@ -613,10 +613,16 @@ fn every(ledger: &Ledger) -> Vec<(Resource, u64)> {
 }
 
 fn change(change: resource::FieldChange) -> v1::FieldChange {
+    // An empty field means that there is no value, and a setting may be empty.
+    let is_setting = change.path.starts_with("spec.settings.");
+    let shown = |value: Option<Value>| match value {
+        Some(Value::String(text)) if is_setting && text.is_empty() => "\"\"".to_owned(),
+        other => text(other),
+    };
     v1::FieldChange {
         path: change.path,
-        before: text(change.before),
-        after: text(change.after),
+        before: shown(change.before),
+        after: shown(change.after),
     }
 }
 

@@ -144,9 +144,9 @@ impl ApiService {
             });
         }
         let preview = fleet.previewing(&request);
-        let (settings, unfit) = match view.choose_settings(fleet, &request) {
-            Ok(chosen) => (chosen.summary, None),
-            Err(problem) => (RolloutSettings::keeping(fleet), Some(problem.to_string())),
+        let settings = match view.choose_settings(fleet, &request) {
+            Ok(chosen) => chosen.summary,
+            Err(_) => RolloutSettings::keeping(fleet),
         };
         let back = fleet.is_way_back(&version, &settings, now);
         let plan = forecast(&preview, &seen, &settings.to.of(&version), back).map_err(|why| {
@@ -163,35 +163,28 @@ impl ApiService {
         let id = PlanId::of(&view, fleet, &version);
         // A rollback begins whatever the examination of the fleet found.
         let is_rollback = back || asked.version.is_empty();
-        let short = || {
-            let found = obstacles(&seen).filter(|_| !is_rollback);
-            let found = found.or_else(|| shortage(&fleet.spec, &preview.strategy, &seen));
-            found.unwrap_or_default()
-        };
         let before = match fleet.barred.contains(&version) {
             true => self.last_rolled_back(&name, &version).await?,
             false => None,
         };
-        let problem = Some(match view.policy_verdict(fleet, &request, now) {
-            PolicyVerdict::Admit => {
-                unfit.unwrap_or_else(|| start_blocker(&view, fleet, &version, before, asked.again))
-            }
+        let blocker = match view.policy_verdict(fleet, &request, now) {
+            PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, asked.again),
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
                 None => wait.objection.to_string(),
             },
             PolicyVerdict::Refuse(objection) => objection.to_string(),
-        });
-        let problem = problem.filter(|said| !said.is_empty());
-        let problem =
-            problem.or_else(|| Some(view.check_commands(fleet, &request).err()?.to_string()));
-        let problem = problem.unwrap_or_else(short);
+        };
+        let mut found = view.release_obstacles(fleet, &request);
+        found.extend(Some(blocker).filter(|text| !text.is_empty()));
+        found.extend(obstacles(&seen).filter(|_| !is_rollback));
+        if found.is_empty() {
+            found.extend(shortage(&fleet.spec, &preview.strategy, &seen));
+        }
+        let problem = releases::list_obstacles(&found);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
         let findings = seen.findings.iter().map(ToString::to_string);
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
-        let missing = view.missing_command(&fleet.spec, &version);
-        let missing = missing.filter(|_| view.check_commands(fleet, &request).is_err());
-        warnings.extend(missing.filter(|missing| !problem.contains(missing)));
         warnings.extend(early_deletions(&fleet.spec, &plan, &seen));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);

@@ -237,12 +237,12 @@ fn batches(rollout: &v1::Rollout) -> Markup {
         h2 { "Batches" }
         @if rollout.batches.is_empty() { p.empty { "None has begun." } }
         ol.batches { @for (place, batch) in rollout.batches.iter().enumerate() {
-            li.(words::mark(&batch.phase).1) { (self::batch(place + 1, batch, &rollout.gates)) }
+            li.(words::mark(&batch.phase).1) { (self::batch(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
         } }
     }
 }
 
-fn batch(number: usize, batch: &v1::Batch, gates: &[String]) -> Markup {
+fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> Markup {
     let gate = |reading: &v1::GateReading| {
         let known = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
         let key = known.map_or_else(String::new, |key| format!(" ({key})"));
@@ -254,7 +254,7 @@ fn batch(number: usize, batch: &v1::Batch, gates: &[String]) -> Markup {
         div.title {
             h3 { (number) ". " (batch.kind) }
             (words::phase(&batch.phase))
-            (words::version(&batch.version))
+            (words::release(&batch.version, revision))
             span.count { (words::moment(batch.began_at_ms)) }
         }
         p.quiet {
@@ -343,7 +343,7 @@ mod tests {
             }],
             ..v1::Batch::default()
         };
-        let text = self::batch(1, &batch, &[]).into_string();
+        let text = self::batch(1, &batch, 0, &[]).into_string();
         for part in ["gate 1 at a-0", "✖", "failed", "status 500", "and 2 more"] {
             assert!(text.contains(part), "{part} in {text}");
         }

@@ -241,7 +241,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::Blocked(rollout) => write!(
                 f,
-                "these settings were rolled back on fleet `{fleet}` in {rollout} and are blocked there: change them, or apply them with `--hold` and run `oast rollout start {fleet} {version} --again`"
+                "these settings were rolled back on fleet `{fleet}` in {rollout} and are blocked there: change them, or try them again with `oast rollout start {fleet} {version} --again`"
             ),
         }
     }

@@ -74,12 +74,11 @@ pub async fn list(
                 return wide(runs);
             }
             let rows = runs.iter().map(|run| {
-                let dirty = if run.dirty { "+" } else { "" };
                 [
                     run.id.clone(),
                     json::state(run.status.as_ref(), &run.phase),
                     run.pipeline.clone(),
-                    format!("{}{dirty}", short(&run.commit)),
+                    marked_commit(short(&run.commit), run.dirty, "+"),
                     run.version.clone(),
                     ago(run.started_at_ms),
                     took(run.started_at_ms, run.ended_at_ms),
@@ -104,10 +103,17 @@ pub async fn list(
     Ok(ProcessExit::Ok)
 }
 
+/// A commit, with a mark if the run has changes beyond it. Empty for a run without a commit.
+pub(super) fn marked_commit(commit: &str, is_dirty: bool, mark: &str) -> String {
+    match is_dirty && !commit.is_empty() {
+        true => format!("{commit}{mark}"),
+        false => commit.to_owned(),
+    }
+}
+
 /// Renders every column without truncation.
 fn wide(runs: &[json::Run]) -> String {
     let rows = runs.iter().map(|run| {
-        let dirty = if run.dirty { "+" } else { "" };
         [
             run.id.clone(),
             json::state(run.status.as_ref(), &run.phase),
@@ -115,7 +121,7 @@ fn wide(runs: &[json::Run]) -> String {
             run.pipeline.clone(),
             run.repository.clone(),
             run.branch.clone(),
-            format!("{}{dirty}", short(&run.commit)),
+            marked_commit(short(&run.commit), run.dirty, "+"),
             run.version.clone(),
             run.priority.clone(),
             run.started_by.clone(),
@@ -142,4 +148,16 @@ fn wide(runs: &[json::Run]) -> String {
         "REASON",
     ];
     table(heads, rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_commit_is_marked_as_changed() {
+        assert_eq!(marked_commit("1a2b", true, "+"), "1a2b+");
+        assert_eq!(marked_commit("1a2b", false, "+"), "1a2b");
+        assert_eq!(marked_commit("", true, "+"), "");
+    }
 }

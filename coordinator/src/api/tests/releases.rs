@@ -36,6 +36,17 @@ async fn shown(member: &Member) -> v1::Fleet {
     fleet.unwrap().into_inner()
 }
 
+async fn hold(member: &Member, document: String) -> v1::ApplyResourceResponse {
+    let asked = v1::ApplyResourceRequest {
+        document,
+        expected_revision: -1,
+        hold: true,
+        ..v1::ApplyResourceRequest::default()
+    };
+    let held = member.resources(ADMIN).apply_resource(asked).await;
+    held.unwrap().into_inner()
+}
+
 /// A farm whose fleet has the good release `web:1+1`.
 async fn serving() -> Member {
     let member = Member::with_two_teams().await;
@@ -67,14 +78,7 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
     let start = "web-prod: web:1+1 -> web:1+2, 3 instances\n     changes env.LOG\n";
     assert!(plan.text.starts_with(start), "{}", plan.text);
 
-    let asked = v1::ApplyResourceRequest {
-        document: fleet("warn"),
-        expected_revision: -1,
-        hold: true,
-        ..v1::ApplyResourceRequest::default()
-    };
-    let held = member.resources(ADMIN).apply_resource(asked).await.unwrap();
-    let held = held.into_inner();
+    let held = hold(&member, fleet("warn")).await;
     assert_eq!(held.rollout, "");
     let advice = "oast rollout start web-prod web:1";
     assert!(held.settings_notes.concat().contains(advice), "{held:?}");
@@ -98,6 +102,38 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
     let queued = member.apply(&fleet("error")).await.unwrap();
     assert!(queued.settings_notes.concat().contains("has ended"));
     assert!(queued.rollout.is_empty() && shown(&member).await.settings_queued);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_and_the_plan_report_all_obstacles_together() {
+    let member = serving().await;
+    let unfit = format!(
+        "{FLEET}  services: [mail, cron]\n  hooks: {{ before: [migrat] }}\n  \
+         settings: {{ env: {{ KEY: {{ secret: key }} }} }}\n"
+    );
+    let refused = member.apply_as(ADMIN, &unfit, -1, true).await.unwrap_err();
+    hold(&member, unfit).await;
+    let asked = v1::PlanRolloutRequest {
+        fleet: "web-prod".into(),
+        version: "web:1".into(),
+        ..v1::PlanRolloutRequest::default()
+    };
+    let plan = member.fleets(ADMIN).plan_rollout(asked).await.unwrap();
+    let problem = plan.into_inner().problem;
+    for text in [refused.message(), problem.as_str()] {
+        assert!(text.starts_with("5 obstacles:\n- "), "{text}");
+        for name in ["`DB`", "`mail`", "`cron`", "`key`", "`migrat`"] {
+            assert!(text.contains(name), "{name} in {text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_setting_differs_from_a_removed_one() {
+    let member = serving().await;
+    let changes = hold(&member, fleet("''")).await.changes;
+    let values = changes.iter().map(|one| (&*one.before, &*one.after));
+    assert_eq!(values.collect::<Vec<_>>(), [("info", "\"\"")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

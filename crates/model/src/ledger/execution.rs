@@ -251,10 +251,16 @@ impl Ledger {
 
     /// Reports the first hook or job of a fleet whose command a version lacks.
     pub fn missing_command(&self, fleet: &FleetSpec, version: &VersionRef) -> Option<String> {
-        fleet.named_commands().find_map(|(key, name)| {
+        self.missing_commands(fleet, version).into_iter().next()
+    }
+
+    /// Reports every hook and job of a fleet whose command a version lacks.
+    pub(super) fn missing_commands(&self, fleet: &FleetSpec, version: &VersionRef) -> Vec<String> {
+        let missing = fleet.named_commands().filter_map(|(key, name)| {
             let problem = self.command_of(version, name).err()?;
             Some(format!("`{key}` of fleet `{}`: {problem}", fleet.name))
-        })
+        });
+        missing.collect()
     }
 
     /// The execution that a task belongs to.

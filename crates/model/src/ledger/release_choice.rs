@@ -10,7 +10,7 @@
 //!
 //! A new version leaves out settings and secret versions that have failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -181,23 +181,30 @@ impl<'a> Chooser<'a> {
     }
 
     fn check(&self, content: &RevisionRecord) -> Result<(), SettingsMismatch> {
+        let first = self.mismatches(content).into_iter().next();
+        first.map_or(Ok(()), Err)
+    }
+
+    /// Every reason why these settings do not fit the version.
+    fn mismatches(&self, content: &RevisionRecord) -> Vec<SettingsMismatch> {
         if !self.takes_settings() && *content != RevisionRecord::default() {
-            return Err(SettingsMismatch::NoApp);
+            return vec![SettingsMismatch::NoApp];
         }
         let no_app = AppSpec::default();
         let app = match self.ledger.app_of(self.version) {
             Some(app) => app,
-            None if *content == RevisionRecord::default() => return Ok(()),
+            None if *content == RevisionRecord::default() => return Vec::new(),
             None => &no_app,
         };
+        let mut found = Vec::new();
         let missing = app.needs.iter().filter(|name| !content.settings.has(name));
         let missing: Vec<String> = missing.cloned().collect();
         if !missing.is_empty() {
-            return Err(SettingsMismatch::Missing(missing));
+            found.push(SettingsMismatch::Missing(missing));
         }
-        let mut selected = content.services.iter();
-        if let Some(name) = selected.find(|name| !app.services.contains_key(*name)) {
-            return Err(SettingsMismatch::UnknownService {
+        let selected = content.services.iter();
+        for name in selected.filter(|name| !app.services.contains_key(*name)) {
+            found.push(SettingsMismatch::UnknownService {
                 name: name.clone(),
                 known: app.services.keys().cloned().collect(),
             });
@@ -206,20 +213,20 @@ impl<'a> Chooser<'a> {
         let unknown = named.filter(|name| !content.secrets.contains_key(*name));
         let unknown: Vec<SecretName> = unknown.cloned().collect();
         if !unknown.is_empty() {
-            return Err(SettingsMismatch::UnknownSecrets(unknown));
+            found.push(SettingsMismatch::UnknownSecrets(unknown));
         }
         let mut secrets = content.secrets.iter();
         if !app.has_daemon()
             && let Some((name, _)) = secrets.find(|(_, pinned)| pinned.reference.is_none())
         {
-            return Err(SettingsMismatch::StoredSecret(name.clone()));
+            found.push(SettingsMismatch::StoredSecret(name.clone()));
         }
         if let Some(azure) = &self.fleet.spec.azure {
             let settings = (!app.has_daemon()).then_some(&content.settings);
             let reference = |name: &SecretName| content.secrets.get(name)?.reference.clone();
             let size = user_data_size(azure, settings, reference);
             if size > USER_DATA_MAX {
-                return Err(SettingsMismatch::UserData(size));
+                found.push(SettingsMismatch::UserData(size));
             }
         }
         let size = |name: &SecretName| {
@@ -230,13 +237,20 @@ impl<'a> Chooser<'a> {
             Some(self.ledger.secret_values.get(&id)?.data.len() / 4 * 3)
         };
         let uses = content.settings.values().filter_map(SettingValue::secret);
-        match uses.filter_map(size).sum::<usize>() > RELEASE_SECRETS_MAX {
-            true => Err(SettingsMismatch::TooLarge),
-            false => Ok(()),
+        if uses.filter_map(size).sum::<usize>() > RELEASE_SECRETS_MAX {
+            found.push(SettingsMismatch::TooLarge);
         }
+        found
     }
 
     fn choose(&self, request: &RolloutRequest) -> Result<SettingsChoice, SettingsMismatch> {
+        let choice = self.candidate(request)?;
+        self.check(&choice.content)?;
+        Ok(choice)
+    }
+
+    /// The settings that a request asks for, whether or not they fit the version.
+    fn candidate(&self, request: &RolloutRequest) -> Result<SettingsChoice, SettingsMismatch> {
         let fleet = self.fleet;
         let is_good = fleet.good.as_ref() == Some(self.version);
         let mut is_restored = false;
@@ -261,7 +275,6 @@ impl<'a> Chooser<'a> {
             }
             SettingsIntent::Rotated => self.with_usable_secrets(self.good),
         };
-        self.check(&content)?;
         let to = self.number_of(&content);
         let summary = RolloutSettings {
             from: fleet.releases.good,
@@ -347,6 +360,42 @@ impl Ledger {
             version: request.version.clone(),
             cause,
         })
+    }
+
+    /// Every setting, secret, service and command that keeps a request from starting, each with its
+    /// fix. A rejection names only the first.
+    pub fn release_obstacles(&self, fleet: &FleetRecord, request: &RolloutRequest) -> Vec<String> {
+        let chooser = Chooser::new(self, fleet, &request.version);
+        let causes = match chooser.candidate(request) {
+            Ok(choice) => chooser.mismatches(&choice.content),
+            Err(cause) => vec![cause],
+        };
+        let problems = causes.into_iter().map(|cause| SettingsProblem {
+            fleet: fleet.spec.name.clone(),
+            version: request.version.clone(),
+            cause,
+        });
+        let mut found: Vec<String> = problems.map(|problem| problem.to_string()).collect();
+        if self.check_commands(fleet, request).is_err() {
+            found.extend(self.missing_commands(&fleet.spec, &request.version));
+        }
+        found
+    }
+
+    /// The blocked revisions that hold back the declared settings or the newest secret versions.
+    pub fn blocks_in_effect(&self, fleet: &FleetRecord) -> BTreeSet<SettingsRevision> {
+        let good = fleet.good.as_ref();
+        let Some(version) = good.filter(|_| !fleet.releases.blocked.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let chooser = Chooser::new(self, fleet, version);
+        let plain = declared(&fleet.spec);
+        let wanted = [
+            chooser.pinned(&plain, SecretAge::Newest),
+            chooser.with_usable_secrets(&plain).0,
+        ];
+        let blocks = wanted.iter().filter_map(|content| chooser.blocker(content));
+        blocks.map(|blocked| blocked.revision).collect()
     }
 
     /// Whether the declared settings or services differ from those of the good release.

@@ -214,9 +214,10 @@ impl fmt::Display for RolloutPlan {
             Some(from) => from.to_string(),
             None => "nothing".to_owned(),
         };
+        let plural = if self.total == 1 { "" } else { "s" };
         writeln!(
             f,
-            "{}: {from} -> {}, {} instances",
+            "{}: {from} -> {}, {} instance{plural}",
             self.fleet, self.to, self.total
         )?;
         self.write_hooks(f, HookTime::Before)?;

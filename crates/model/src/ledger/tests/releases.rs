@@ -183,6 +183,21 @@ fn a_changed_setting_is_a_rollout_with_a_canary_that_replaces_each_instance_once
 }
 
 #[test]
+fn a_block_is_in_effect_only_while_the_fleet_declares_the_failed_settings() {
+    let mut world = serving();
+    let blocks = |world: &World| -> Vec<u64> {
+        let found = world.ledger.blocks_in_effect(stored(world));
+        found.iter().map(|revision| revision.0).collect()
+    };
+    apply(&mut world, "LOG=info DB=@db FAULT=1").expect("applied");
+    world.settle();
+    assert_eq!(blocks(&world), [2]);
+    apply(&mut world, "LOG=debug DB=@db").expect("applied");
+    world.settle();
+    assert_eq!(blocks(&world), Vec::<u64>::new());
+}
+
+#[test]
 fn failed_settings_return_to_the_previous_release_and_are_blocked_instead_of_the_version() {
     let mut world = serving();
     rotate(&mut world, "second");
@@ -562,7 +577,13 @@ fn an_azure_fleet_without_the_daemon_takes_references_and_what_fits_its_user_dat
         });
     }
     world.farm(mirrored);
-    let secrets = choose(&world, "DB=@db").expect("a reference").content.secrets;
-    let references: Vec<_> = secrets.values().map(|one| one.reference.as_deref()).collect();
+    let secrets = choose(&world, "DB=@db")
+        .expect("a reference")
+        .content
+        .secrets;
+    let references: Vec<_> = secrets
+        .values()
+        .map(|one| one.reference.as_deref())
+        .collect();
     assert_eq!(references, [Some(url)]);
 }

@@ -1,0 +1,138 @@
+//! `oast apply --wait`: succeeds only when each fleet runs its declared settings, whether this apply
+//! or an earlier one has stored them.
+
+use std::time::Duration;
+
+use oast_daemon::clock::{Clock, SystemClock};
+use oast_daemon::exit::ProcessExit;
+use oast_model::resource::ResourceKind;
+use oast_proto::v1;
+
+use crate::client::FarmClient;
+use crate::command::rollout::detail;
+use crate::command::watch::await_rollout;
+use crate::output::{note, plain};
+
+/// How often a fleet is read while the leader has yet to start a queued rollout.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Where a fleet's declared settings are.
+#[derive(Debug, PartialEq, Eq)]
+enum SettingsProgress<'a> {
+    /// The fleet runs them, or has no release yet.
+    Done,
+    /// This rollout brings them, or they are queued behind it.
+    Behind(&'a str),
+    /// Their rollout is about to start.
+    Starting,
+    /// Nothing will bring them: they are blocked, held or do not fit.
+    Stuck,
+}
+
+fn progress(fleet: &v1::Fleet) -> SettingsProgress<'_> {
+    let is_target = fleet.unreleased_settings.is_empty();
+    let is_moving = is_target && fleet.target_revision != fleet.good_revision;
+    match fleet.active_rollout.as_str() {
+        "" if fleet.settings_queued => SettingsProgress::Starting,
+        id if !id.is_empty() && (fleet.settings_queued || is_moving) => {
+            SettingsProgress::Behind(id)
+        }
+        _ if is_target => SettingsProgress::Done,
+        _ => SettingsProgress::Stuck,
+    }
+}
+
+/// Follows the rollouts that bring the settings of the applied fleets.
+pub(super) async fn for_settings(
+    client: &FarmClient,
+    applied: &[v1::ApplyResourceResponse],
+) -> anyhow::Result<ProcessExit> {
+    let mut worst = ProcessExit::Ok;
+    let kind = ResourceKind::Fleet.as_str();
+    for answer in applied.iter().filter(|answer| answer.kind == kind) {
+        let mut next = Some(answer.rollout.clone()).filter(|id| !id.is_empty());
+        let mut followed = String::new();
+        loop {
+            let mut failure = None;
+            if let Some(id) = next.take() {
+                match await_rollout(client, &id, None, None).await? {
+                    (exit, None) => return Ok(exit),
+                    (ProcessExit::Ok, _) => {}
+                    (exit, Some(rollout)) => {
+                        note(detail(&rollout).trim_end());
+                        failure = Some(exit);
+                    }
+                }
+                followed = id;
+            }
+            let fleet = get_fleet(client, &answer.name).await?;
+            // Settings that are queued behind another rollout still start if that one has failed.
+            let exit = match progress(&fleet) {
+                _ if followed == answer.rollout && !followed.is_empty() => failure,
+                SettingsProgress::Behind(id) if id != followed => {
+                    next = Some(id.to_owned());
+                    continue;
+                }
+                SettingsProgress::Behind(_) | SettingsProgress::Starting => {
+                    SystemClock.sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                SettingsProgress::Done => failure,
+                SettingsProgress::Stuck => {
+                    note(plain(&format!(
+                        "error: fleet {} has not rolled out its settings: {}",
+                        fleet.name,
+                        fleet.unreleased_settings.join(", ")
+                    )));
+                    Some(ProcessExit::Failed)
+                }
+            };
+            worst = exit.unwrap_or(worst);
+            break;
+        }
+    }
+    Ok(worst)
+}
+
+async fn get_fleet(client: &FarmClient, name: &str) -> anyhow::Result<v1::Fleet> {
+    let fleet = client.call(|member| {
+        let fleet = name.to_owned();
+        async move {
+            member
+                .fleets()
+                .get_fleet(v1::GetFleetRequest { fleet })
+                .await
+        }
+    });
+    Ok(fleet.await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_that_no_rollout_brings_are_stuck() {
+        // The active rollout, the target revision, whether settings are unreleased, and queued.
+        for (active, target, is_unreleased, is_queued, expected) in [
+            ("", 1, false, false, SettingsProgress::Done),
+            ("ro-7", 1, false, false, SettingsProgress::Done),
+            ("ro-7", 2, false, false, SettingsProgress::Behind("ro-7")),
+            ("ro-7", 1, true, true, SettingsProgress::Behind("ro-7")),
+            ("", 1, true, true, SettingsProgress::Starting),
+            ("", 1, true, false, SettingsProgress::Stuck),
+            ("ro-7", 1, true, false, SettingsProgress::Stuck),
+        ] {
+            let change = is_unreleased.then(|| "changes env.LOG".to_owned());
+            let fleet = v1::Fleet {
+                active_rollout: active.into(),
+                good_revision: 1,
+                target_revision: target,
+                unreleased_settings: change.into_iter().collect(),
+                settings_queued: is_queued,
+                ..v1::Fleet::default()
+            };
+            assert_eq!(progress(&fleet), expected, "{fleet:?}");
+        }
+    }
+}
