@@ -175,9 +175,9 @@ impl ProgressPrinter {
                 .iter()
                 .filter(|reading| reading.outcome == "shut")
             {
-                let what = format!("{}: {}", reading.instance, plain(&reading.measured));
+                let what = gate_failure(reading);
                 if self.readings.insert((key.clone(), what.clone())) {
-                    note(format!("  {} failed on {what}", gate(rollout, reading)));
+                    note(format!("  {} {what}", gate(rollout, reading)));
                 }
             }
             if self.changed(&key, &batch.phase) {
@@ -201,8 +201,9 @@ impl ProgressPrinter {
             "" | "soak" | "hook" => String::new(),
             _ => plain(&waiting.text),
         };
-        let before = self.waits.insert(id.clone(), waits.clone());
-        if !waits.is_empty() && before.as_ref() != Some(&waits) {
+        let cause = wait_cause(&waiting.kind, &waits);
+        let before = self.waits.insert(id.clone(), cause.to_owned());
+        if !waits.is_empty() && before.as_deref() != Some(cause) {
             let way = match waiting.way.as_str() {
                 "" => String::new(),
                 way => format!(": {way}"),
@@ -298,6 +299,24 @@ pub fn gate(rollout: &v1::Rollout, reading: &v1::GateReading) -> String {
     format!("gate {}{key}", reading.gate + 1)
 }
 
+/// What a gate found, with the instance if the reading is about one.
+fn gate_failure(reading: &v1::GateReading) -> String {
+    let measured = plain(&reading.measured);
+    match reading.instance.as_str() {
+        "" => format!("failed: {measured}"),
+        instance => format!("failed on {instance}: {measured}"),
+    }
+}
+
+/// The part of a wait's text whose change deserves a new line. A gate's figures follow a semicolon,
+/// and differ in every reading.
+fn wait_cause<'a>(kind: &str, text: &'a str) -> &'a str {
+    match text.split_once("; ") {
+        Some((cause, _)) if kind == "gate" => cause,
+        _ => text,
+    }
+}
+
 /// The line's text, sanitized for a terminal.
 pub fn text(line: &v1::LogLine) -> String {
     coloured(&String::from_utf8_lossy(&line.text))
@@ -330,4 +349,27 @@ fn headline(run: &v1::Run) -> String {
         );
     }
     plain(&text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_gate_names_an_instance_only_if_it_has_one() {
+        for (instance, expected) in [("", "failed: 500"), ("a-0", "failed on a-0: 500")] {
+            let reading = v1::GateReading {
+                instance: instance.into(),
+                measured: "500".into(),
+                ..v1::GateReading::default()
+            };
+            assert_eq!(gate_failure(&reading), expected);
+        }
+    }
+
+    #[test]
+    fn new_figures_of_a_gate_are_no_new_cause() {
+        assert_eq!(wait_cause("gate", "measuring; 6 lines"), "measuring");
+        assert_eq!(wait_cause("provider", "down; retry"), "down; retry");
+    }
 }

@@ -29,7 +29,8 @@ const MAX_RATIO: f64 = 2.0;
 /// A doubt extends the observation to this many periods.
 const PERIODS_IN_DOUBT: u32 = 3;
 
-fn period_of(gate: &CompareGate) -> Duration {
+/// The least time for which a batch is measured.
+pub(super) fn period_of(gate: &CompareGate) -> Duration {
     gate.period.map_or(PERIOD, |period| period.duration())
 }
 
@@ -63,7 +64,8 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
     let scrape_error = evidence.scrape_error.as_ref();
     let scrape_error = scrape_error.filter(|_| is_judged(ComparedSignal::Requests));
     // Most libraries create a counter at the first request, which a quiet service may never get.
-    let is_quiet = evidence.is_scraped && evidence.since(Duration::ZERO)[1].requests < signals::REQUESTS_MIN;
+    let is_quiet =
+        evidence.is_scraped && evidence.since(Duration::ZERO)[1].requests < signals::REQUESTS_MIN;
     let (note, scrape_error) = match scrape_error {
         Some(error) if is_quiet => (format!("; {error}"), None),
         error => (String::new(), error),
@@ -85,13 +87,17 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
             "no crash, and no old release to compare with".to_owned(),
         ),
     };
-    (outcome, format!("{summary}{}{note}", describe(evidence, period)))
+    (
+        outcome,
+        format!("{summary}{}{note}", describe(evidence, period)),
+    )
 }
 
 /// The figures of both sides: crashes over the whole time, the rest after the warm-up.
 fn describe(evidence: &CanaryEvidence, period: Duration) -> String {
     let [all_new, all_old] = evidence.since(Duration::ZERO);
-    let [new, old] = match evidence.elapsed > period / 2 {
+    let is_warm = evidence.elapsed > period / 2;
+    let [new, old] = match is_warm {
         true => evidence.after_warmup(period),
         false => [all_new, all_old],
     };
@@ -113,10 +119,12 @@ fn describe(evidence: &CanaryEvidence, period: Duration) -> String {
         ))
     };
     let (size, seconds) = (evidence.sizes, evidence.elapsed.as_secs());
-    let new_name = format!("{} new in {seconds}s", size[0]);
+    let [new_noun, old_noun] = size.map(|count| if count == 1 { "instance" } else { "instances" });
+    let warm_up = if is_warm { ", without warm-up" } else { "" };
+    let new_name = format!("{} new {new_noun} in {seconds}s{warm_up}", size[0]);
     let new = side(&new_name, &new, &all_new, evidence.memory_now);
     let old = side(
-        &format!("{} old", size[1]),
+        &format!("{} old {old_noun}", size[1]),
         &old,
         &all_old,
         old.memory_highest,

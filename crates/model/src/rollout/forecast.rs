@@ -6,6 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::PROGRESS_DEADLINE;
+use super::analysis::period_of;
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
 use crate::fleet::{ObservedFleet, ReleaseRef};
 use crate::ledger::{BatchKind, FleetRecord, HookTime, RolloutHook};
@@ -66,7 +67,7 @@ pub struct RolloutPlan {
     pub calls: CallForecast,
     /// Whether a reimage creates a new VM and deletes the old one, as in a Flexible set.
     pub replaces_vms: bool,
-    /// The minimum duration: the sum of all soaks.
+    /// The minimum duration: the sum of all soaks, or of the canary analyses where they are longer.
     pub at_least: Duration,
     /// The duration if every instance takes its full deadline, excluding waits for approvals and
     /// windows.
@@ -142,6 +143,7 @@ pub fn forecast(
     let exist: BTreeSet<&InstanceName> = seen.instances.iter().map(|view| &view.name).collect();
     let per_batch =
         fleet.strategy.healthy_deadline.duration() + fleet.spec.drain.timeout.duration();
+    let measured = fleet.gates.iter().filter_map(measuring_time).max();
     loop {
         let choice = match selector.next() {
             NextBatch::Batch(choice) => choice,
@@ -157,8 +159,10 @@ pub fn forecast(
             plan.calls.create += instances.len() - there;
         }
         plan.calls.drain += serving;
-        plan.at_least += choice.soak.duration();
-        plan.at_most += choice.soak.duration() + per_batch;
+        let measured = measured.filter(|_| !back && matches!(choice.act, PlannedAction::Deploy));
+        let observed = choice.soak.duration().max(measured.unwrap_or_default());
+        plan.at_least += observed;
+        plan.at_most += observed + per_batch;
         plan.batches.push(PlannedBatch {
             kind: match choice.act {
                 _ if back => BatchKind::Rolling,
@@ -188,6 +192,14 @@ pub fn forecast(
     Ok(plan)
 }
 
+/// The least time for which the built-in `compare` gate measures a batch.
+fn measuring_time(gate: &RolloutGate) -> Option<Duration> {
+    match gate {
+        RolloutGate::Compare(gate) if gate.is_built_in => Some(period_of(gate)),
+        _ => None,
+    }
+}
+
 fn waits_for(gate: &RolloutGate) -> Option<String> {
     match gate {
         RolloutGate::Approval(approval) => {
@@ -203,7 +215,10 @@ fn waits_for(gate: &RolloutGate) -> Option<String> {
             "the window `{}` for {}, {}",
             window.opens, window.length, window.timezone
         )),
-        _ => None,
+        _ => measuring_time(gate).map(|time| {
+            let seconds = time.as_secs();
+            format!("the gate `compare`, which measures each batch for at least {seconds}s")
+        }),
     }
 }
 
@@ -298,4 +313,23 @@ fn names(names: &[InstanceName]) -> String {
     }
     let (first, last) = (&names[..NAMES_SHOWN - 2], &names[names.len() - 1]);
     format!("{} .. {last} ({})", text(first).join(", "), names.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pipeline::CompareGate;
+
+    #[test]
+    fn only_the_built_in_comparison_is_listed_with_its_time() {
+        let gate = |is_built_in: bool| {
+            RolloutGate::Compare(CompareGate {
+                is_built_in,
+                ..CompareGate::default()
+            })
+        };
+        assert_eq!(measuring_time(&gate(true)), Some(Duration::from_secs(60)));
+        assert!(waits_for(&gate(true)).is_some_and(|text| text.ends_with("at least 60s")));
+        assert_eq!(waits_for(&gate(false)), None);
+    }
 }

@@ -207,8 +207,8 @@ fn a_start_a_cold_cache_one_burst_and_little_traffic_pass() {
         (
             60,
             "no worse than the old release; \
-             1 new in 60s: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines, 0 of 880 requests failed; \
-             2 old: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines, 0 of 1760 requests failed"
+             1 new instance in 60s, without warm-up: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines, 0 of 880 requests failed; \
+             2 old instances: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines, 0 of 1760 requests failed"
         )
     );
 }
