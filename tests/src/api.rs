@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use oast_proto::localcloud::v1::local_cloud_client::LocalCloudClient;
 use oast_proto::peer::v1::peer_client::PeerClient;
 use oast_proto::v1::changes_client::ChangesClient;
+use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::images_client::ImagesClient;
 use oast_proto::v1::operator_client::OperatorClient;
@@ -67,6 +68,7 @@ services! {
     runs: RunsClient;
     images: ImagesClient;
     fleets: FleetsClient;
+    diagnosis: DiagnosisClient;
     resources: ResourcesClient;
     operator: OperatorClient;
     peer: PeerClient;

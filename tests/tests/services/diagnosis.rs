@@ -3,14 +3,55 @@
 use std::fs::{self, File};
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use oast_tests::http;
 use oast_tests::wait::{LONG, seen, until};
 
-use super::shop::{PRODUCTION, Shop, expect};
+use super::shop::{PRODUCTION, STAGING, Shop, expect};
 use super::story::SECRET_MARK;
 
+/// Prints the name, resident KiB and CPU ticks of the daemon and of its children, except this shell.
+const DAEMON_USAGE: &str = r#"
+daemon=$(systemctl show --property MainPID --value oast-guest)
+for path in /proc/[0-9]*; do
+    stat=$(cat "$path/stat" 2>/dev/null) || continue
+    pid=${path#/proc/}
+    set -- ${stat##*) }
+    if [ "$pid" = "$daemon" ] || { [ "$2" = "$daemon" ] && [ "$pid" != $$ ]; }; then
+        name=${stat#*(}
+        echo "${name%)*} $((${22} * $(getconf PAGESIZE) / 1024)) $((${12} + ${13} + ${14} + ${15}))"
+    fi
+done
+"#;
+const DAEMON_KIB_MAX: u64 = 20 << 10;
+
+/// Checks the memory of the instance side. Nobody may follow this instance's log.
+fn check_daemon_usage(shop: &Shop<'_>) -> Result<()> {
+    let exec = ["fleet", "exec", STAGING, "--root", "-n", "--", "sh", "-c"];
+    let done = shop.cli.run(&[&exec[..], &[DAEMON_USAGE]].concat())?;
+    ensure!(
+        done.code == 0 && done.out.contains("oast-guest "),
+        "{}",
+        done.said()
+    );
+    let mut total_kib = 0;
+    for line in done.out.lines() {
+        let [name, kib, ticks] = line.split(' ').collect::<Vec<_>>()[..] else {
+            bail!("unexpected output: {}", done.said());
+        };
+        println!("{name}: {kib} KiB resident, {ticks} CPU ticks since its start");
+        total_kib += kib.parse::<u64>()?;
+    }
+    ensure!(
+        total_kib <= DAEMON_KIB_MAX,
+        "{total_kib} KiB:\n{}",
+        done.out
+    );
+    Ok(())
+}
+
 pub async fn play(shop: &Shop<'_>) -> Result<()> {
+    check_daemon_usage(shop)?;
     let addresses = shop.serving(PRODUCTION, 3).await?;
     // The application prints its database URL after each of these words.
     http::get(&addresses[0], "/log?earlier")?;
@@ -59,6 +100,8 @@ pub async fn play(shop: &Shop<'_>) -> Result<()> {
         "{}",
         done.said()
     );
+    let missing = shop.attempt(&format!("fleet exec {PRODUCTION} --instance {name} -- lss"))?;
+    missing.failed(127, &["lss: command not found"])?;
     let typed = shop.cli.clone().typed("one\ntwo\n");
     let done = typed.run(&[&exec[..], &["wc -l; echo $DATABASE_URL >&2"]].concat())?;
     let is_masked = done.err.contains("***") && !done.err.contains(SECRET_MARK);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use oast_proto::v1::GetFleetRequest;
+use oast_proto::v1::{GetFleetRequest, GetRolloutRequest, ListEvidenceRequest, Rollout};
 use oast_tests::api::{Api, call};
 use oast_tests::http;
 use oast_tests::traffic::Traffic;
@@ -89,8 +89,18 @@ fn clients(shop: &Shop<'_>) -> Option<Traffic> {
     Some(Traffic::begin(&production.to_string(), "/", 24))
 }
 
+async fn last_rollout(shop: &Shop<'_>) -> Result<Rollout> {
+    let rollout = shop.farm.fleet(PRODUCTION).await?.last_rollout;
+    let mut fleets = shop.farm.api(1)?.fleets();
+    let found = fleets
+        .get_rollout(call(GetRolloutRequest { rollout }))
+        .await?;
+    Ok(found.into_inner())
+}
+
 async fn changed_setting(shop: &Shop<'_>) -> Result<()> {
     let traffic = clients(shop);
+    let began = Instant::now();
     let (phase, shown) = shop
         .roll_out(PRODUCTION, |keys| {
             let settings = &mut keys["settings"];
@@ -101,6 +111,12 @@ async fn changed_setting(shop: &Shop<'_>) -> Result<()> {
         })
         .await?;
     ensure!(phase == "succeeded", "{shown}");
+    let took = began.elapsed();
+    let rollout = last_rollout(shop).await?;
+    println!(
+        "from `apply` until the settings rollout is shown as ended: {took:.1?} (the rollout: {} ms)",
+        rollout.ended_at_ms.saturating_sub(rollout.began_at_ms)
+    );
     if let Some(traffic) = traffic {
         traffic.nobody_failed("a change of settings")?;
     }
@@ -191,7 +207,30 @@ async fn crash_at_start(shop: &Shop<'_>) -> Result<()> {
         &stored,
         &["exit code", " web | ", "the price list is missing"],
     )?;
+    print_time_to_failure(shop, "the price list is missing").await?;
     traffic.map_or(Ok(()), |traffic| traffic.nobody_failed("a crash at start"))
+}
+
+/// Prints the time from the first stored line with `last_words` to the failure of its batch.
+async fn print_time_to_failure(shop: &Shop<'_>, last_words: &str) -> Result<()> {
+    let rollout = last_rollout(shop).await?;
+    let request = ListEvidenceRequest {
+        rollout: rollout.id.clone(),
+        ..ListEvidenceRequest::default()
+    };
+    let mut diagnosis = shop.farm.api(1)?.diagnosis();
+    let stored = diagnosis.list_evidence(call(request)).await?.into_inner();
+    let lines = stored.evidence.iter().flat_map(|one| &one.lines);
+    let exits = lines.filter(|line| line.text.contains(last_words));
+    let first_exit_ms = exits.map(|line| line.at_us / 1000).min();
+    let batch = rollout.batches.iter().find(|batch| batch.phase == "failed");
+    let attempt = batch.and_then(|batch| batch.attempts.last());
+    let took_ms = attempt
+        .zip(first_exit_ms)
+        .and_then(|(attempt, exit_ms)| attempt.ended_at_ms.checked_sub(exit_ms));
+    let took = took_ms.map_or_else(|| "unknown".to_owned(), |ms| format!("{ms} ms"));
+    println!("from a service's first exit to the failure of its batch: {took}");
+    Ok(())
 }
 
 async fn intermittent_errors(shop: &Shop<'_>) -> Result<()> {
