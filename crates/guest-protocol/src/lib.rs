@@ -20,6 +20,7 @@
 
 pub mod app;
 mod bytes;
+pub mod cause;
 pub mod client;
 pub mod frame;
 mod identity;
@@ -28,6 +29,7 @@ pub mod layout;
 mod message;
 mod proof;
 mod release;
+pub mod severity;
 mod status;
 mod ticket;
 pub mod tls;

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 
+use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::{
     GuestCommand, GuestMode, GuestRelease, GuestReply, GuestRequest, GuestRun, GuestRunOutcome,
     GuestStatus, ProcessEnd, frame,
@@ -16,6 +17,8 @@ use crate::{process, service};
 const CONNECT_TIMEOUT_MS: u64 = 30_000;
 /// The services must stay healthy this long, because a crash at start takes a moment.
 const STEADY_MS: u64 = 1000;
+/// The bytes at the end of a command's output in which its error is searched for.
+const KEPT_ENDING: usize = 32 << 10;
 
 /// The replies to one request.
 struct ControlCall(UnixStream);
@@ -71,10 +74,14 @@ pub(crate) fn install(machine: &GuestMachine, input: impl Read, before: &[&str])
     let mode = GuestMode::Stopped;
     ControlCall::open(machine, &GuestRequest::Install { release, mode })?.status()?;
     for (index, name) in before.iter().enumerate() {
-        let outcome = run(machine, &format!("before-{index}-{name}"), name)?;
+        let (outcome, ending) = run(machine, &format!("before-{index}-{name}"), name)?;
         if outcome != GuestRunOutcome::Ended(ProcessEnd::Code(0)) {
             let what = process::describe(&outcome);
-            return Err(io::Error::other(format!("command {name} {what}")));
+            let cause = error_line(&String::from_utf8_lossy(&ending));
+            let cause = cause
+                .map(|line| format!(": {line:.300}"))
+                .unwrap_or_default();
+            return Err(io::Error::other(format!("command {name} {what}{cause}")));
         }
     }
     let mode = GuestMode::Serving;
@@ -83,8 +90,12 @@ pub(crate) fn install(machine: &GuestMachine, input: impl Read, before: &[&str])
         .map(drop)
 }
 
-/// The caller's own timeout limits the command.
-fn run(machine: &GuestMachine, operation: &str, name: &str) -> io::Result<GuestRunOutcome> {
+/// Returns the outcome and the end of the output. The caller's own timeout limits the command.
+fn run(
+    machine: &GuestMachine,
+    operation: &str,
+    name: &str,
+) -> io::Result<(GuestRunOutcome, Vec<u8>)> {
     let request = GuestRequest::Run(GuestRun {
         operation: operation.to_owned(),
         command: GuestCommand::Named(name.to_owned()),
@@ -94,13 +105,16 @@ fn run(machine: &GuestMachine, operation: &str, name: &str) -> io::Result<GuestR
         offset: 0,
     });
     let mut call = ControlCall::open(machine, &request)?;
+    let mut ending = Vec::new();
     loop {
         match call.next()? {
             GuestReply::Output { data, .. } => {
                 io::stdout().write_all(&data.0)?;
                 io::stdout().flush()?;
+                ending.extend(data.0);
+                ending.drain(..ending.len().saturating_sub(KEPT_ENDING));
             }
-            GuestReply::Finished(outcome) => return Ok(outcome),
+            GuestReply::Finished(outcome) => return Ok((outcome, ending)),
             _ => {}
         }
     }

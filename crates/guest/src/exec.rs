@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
 use oast_guest_protocol::{
-    GuestExec, GuestExecInput, GuestRefusalKind, GuestReply, GuestStream, GuestTerminal, frame,
+    GuestExec, GuestExecInput, GuestRefusalKind, GuestReply, GuestStream, GuestTerminal,
+    ProcessEnd, frame,
 };
 
 use crate::account::UserAccount;
@@ -70,12 +71,47 @@ pub(crate) fn serve(
         Some(terminal) => ExecSession::with_terminal(command, terminal, &user),
         None => ExecSession::with_pipes(command, exec.stdin, &user),
     };
-    let mut session = session.map_err(invalid)?;
+    let mut session = match session {
+        Ok(session) => session,
+        Err(error) => {
+            let Some((code, mut message)) = unrunnable(&argv[0], &user.name, &error) else {
+                return Err(invalid(error).into());
+            };
+            message.push_str(if exec.terminal.is_some() {
+                "\r\n"
+            } else {
+                "\n"
+            });
+            link.send(&GuestReply::Output {
+                stream: GuestStream::Stderr,
+                data: message.as_bytes().into(),
+            })?;
+            return link.send(&GuestReply::Exited(ProcessEnd::Code(code)));
+        }
+    };
     let result = session.relay(instance, link);
     if result.is_err() {
         session.hang_up();
     }
     result
+}
+
+/// A shell's exit code and a message, if the program itself is the reason that it did not start.
+fn unrunnable(program: &str, user: &str, error: &io::Error) -> Option<(i32, String)> {
+    if !process::is_of_program(error) {
+        return None;
+    }
+    match error.kind() {
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {
+            let hint = process::missing_program_hint(program);
+            Some((127, format!("{program}: command not found; {hint}")))
+        }
+        io::ErrorKind::PermissionDenied => Some((
+            126,
+            format!("{program}: permission denied; it is not a program that `{user}` may run"),
+        )),
+        _ => None,
+    }
 }
 
 impl ExecSession {

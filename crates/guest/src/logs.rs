@@ -4,12 +4,12 @@
 //! each step here uses one of them: find where to start, read to the end, and then follow.
 
 use oast_guest_protocol::app::full_unit_name;
-use oast_guest_protocol::{GuestLogLine, GuestLogQuery, GuestRefusalKind, GuestReply};
+use oast_guest_protocol::{GuestLogLine, GuestLogQuery, GuestRefusalKind, GuestReply, severity};
 
 use crate::instance::{GuestInstance, refusal, unavailable};
 use crate::journal::{self, JournalEntry, JournalReader};
 use crate::link::{GuestLink, RequestError};
-use crate::{severity, sys};
+use crate::sys;
 
 const MAX_LINE: usize = 16 << 10;
 /// A frame is sent when it has about this many bytes. JSON's escapes can make it six times as large.

@@ -36,7 +36,6 @@ mod requests;
 mod server;
 mod service;
 mod settings;
-mod severity;
 mod standby;
 mod store;
 mod supervisor;

@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
+use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::{
     GuestCheck, GuestCounters, GuestMetricsEndpoint, GuestRunOutcome, ProcessEnd,
 };
@@ -95,7 +96,7 @@ fn check_command(instance: &GuestInstance, argv: &[String], timeout_ms: u64) -> 
         outcome => process::describe(&outcome),
     };
     let output = String::from_utf8_lossy(&output);
-    Err(match output.trim().lines().next_back() {
+    Err(match error_line(&output) {
         Some(line) => format!("the health command {what}: {line:.300}"),
         None => format!("the health command {what}"),
     })

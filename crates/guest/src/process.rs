@@ -80,6 +80,22 @@ pub(crate) fn spawn(mut command: Command) -> io::Result<Child> {
         .map_err(failed(format_args!("run {program}")))
 }
 
+/// Whether an error comes from [`spawn`], and not from the preparations.
+pub(crate) fn is_of_program(error: &io::Error) -> bool {
+    error.to_string().starts_with("failed to run ")
+}
+
+/// What to try when a program does not exist.
+pub(crate) fn missing_program_hint(program: &str) -> &'static str {
+    if program.contains([' ', '|', ';', '&', '<', '>', '$', '=']) {
+        "no shell reads the command, so pass its words separately, or use `sh -c '...'`"
+    } else if program.contains('/') {
+        "check the path, and the interpreter in its first line"
+    } else {
+        "give its full path, or use `sh -c '...'` for a command of the shell"
+    }
+}
+
 /// Gives a pipe or terminal to the user, who could not open `/dev/stdout` otherwise.
 pub(crate) fn hand_over(end: impl Into<OwnedFd>, user: &UserAccount) -> OwnedFd {
     let end = end.into();
@@ -152,7 +168,16 @@ pub(crate) fn run(
     };
     let (mut child, mut output) = match start() {
         Ok((child, output)) => (child, Some(output)),
-        Err(error) => return GuestRunOutcome::NotStarted(error.to_string()),
+        Err(error) => {
+            return GuestRunOutcome::NotStarted(match argv.first() {
+                Some(program)
+                    if is_of_program(&error) && error.kind() == io::ErrorKind::NotFound =>
+                {
+                    format!("{error}; {}", missing_program_hint(program))
+                }
+                _ => error.to_string(),
+            });
+        }
     };
     let (mask, mut stream) = (instance.lock().mask(), MaskedStream::default());
     let deadline = sys::now_ms().saturating_add(limits.timeout_ms);

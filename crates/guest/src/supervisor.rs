@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 
+use oast_guest_protocol::cause::journal_error_line;
 use oast_guest_protocol::{GuestExit, GuestMode, GuestServiceState, ProcessEnd};
 
 use crate::cgroup::{self, UnitGroup};
@@ -17,8 +18,8 @@ use crate::journal::JournalReader;
 use crate::launch::RestartDelay;
 use crate::service::{self, SelectedService};
 use crate::standby::{self, ListeningSockets, StandbyCandidate, StandbyChoice};
+use crate::sys;
 use crate::systemd::{self, UnitFacts};
-use crate::{severity, sys};
 
 const IDLE_PASS_MS: u64 = 30_000;
 const FASTEST_PASS_MS: u64 = 50;
@@ -37,7 +38,7 @@ const CAUSE_WINDOW_MICROS: u64 = 15_000_000;
 
 struct EvidenceLine {
     at_micros: u64,
-    is_error: bool,
+    priority: u8,
     text: String,
 }
 
@@ -294,16 +295,14 @@ impl<'a> UnitSupervisor<'a> {
                 .is_some_and(|at| sys::now_ms() < at + OOM_WINDOW_MS);
         let is_old = |line: &EvidenceLine| line.at_micros + CAUSE_WINDOW_MICROS < record.at_micros;
         let recent = lines.iter().filter(|line| !is_old(line));
-        let recent: Vec<(bool, &str)> = recent.map(|it| (it.is_error, it.text.as_str())).collect();
+        let recent = recent.map(|it| (it.priority, it.text.as_str()));
         let kept = &lines[lines.len().saturating_sub(KEPT_LINES)..];
         GuestExit {
             at_micros: record.at_micros,
             end: record.end,
             result: if is_oom { "oom-kill" } else { &record.result }.to_owned(),
             // A killed process had no chance to say why.
-            cause: severity::cause(&recent)
-                .filter(|_| !was_killed)
-                .map(str::to_owned),
+            cause: journal_error_line(recent).filter(|_| !was_killed),
             lines: kept.iter().map(|line| line.text.clone()).collect(),
         }
     }
@@ -324,7 +323,7 @@ impl<'a> UnitSupervisor<'a> {
             while let Some(entry) = journal.next()? {
                 lines.push(EvidenceLine {
                     at_micros: entry.at_micros,
-                    is_error: severity::is_error(entry.priority, &entry.message),
+                    priority: entry.priority,
                     text: mask.line(&entry.message, KEPT_LINE_BYTES),
                 });
             }

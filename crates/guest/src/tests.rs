@@ -102,7 +102,7 @@ fn image() -> (TempDir, GuestMachine) {
     }
     for (name, line) in [
         ("migrate", "echo $PASSWORD; echo ran >> runs"),
-        ("fail", "exit 6"),
+        ("fail", "echo 'KeyError: 1'; echo bye; exit 6"),
     ] {
         app.commands.insert(
             name.to_owned(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::{Clock, timeout};
 use oast_guest_protocol::app::ImageService;
+use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::layout::DAEMON_PATH;
 use oast_guest_protocol::{GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
 use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
@@ -90,11 +91,8 @@ pub async fn start_app(
             !is_skipped
         });
     } else if !units.iter().any(is_allowed) {
-        // The daemon's first line names the service and its exit.
-        let first = started.output.lines().next().unwrap_or_default();
-        let cause = first.split_once("error: ").map_or(first, |(_, rest)| rest);
-        let reason = format!("the services of `app` did not start in the boot test: {cause}");
-        return Err(failure(&reason, &started));
+        let reason = "the services of `app` did not start in the boot test";
+        return Err(failure(reason, &started));
     }
     // Otherwise the last part of the test decides whether the failed unit is an allowed one.
     Ok(rest)
@@ -184,13 +182,17 @@ fn needs_services(check: &ImageCheck, units: &[String]) -> bool {
     }
 }
 
+/// Adds the daemon's own error, which names the service or command and quotes its error line.
 fn failure(reason: &str, ran: &GuestOutput) -> AttemptError {
+    let mut lines = ran.output.lines().rev();
+    let own = lines.find_map(|line| line.strip_prefix("error: "));
+    let reason = match own.map(str::to_owned).or_else(|| error_line(&ran.output)) {
+        Some(cause) => format!("{reason}: {cause}"),
+        None => reason.to_owned(),
+    };
     let mut details: Vec<String> = ran.output.lines().map(str::to_owned).collect();
     details.drain(..details.len().saturating_sub(FAILURE_LINES));
-    AttemptError::Failed {
-        reason: reason.to_owned(),
-        details,
-    }
+    AttemptError::Failed { reason, details }
 }
 
 #[cfg(test)]

@@ -124,6 +124,9 @@ pub async fn require_no_failed_units(
         units.join(", ")
     );
     if attempt.is_strict {
+        for line in &details {
+            attempt.log.engine(step, line.clone());
+        }
         return Err(AttemptError::Failed { reason, details });
     }
     warn(reason);

@@ -3,14 +3,15 @@
 use std::collections::VecDeque;
 
 use oast_artifacts::LogStream;
-use oast_model::{excerpt, terminal};
+use oast_guest_protocol::cause;
+use oast_model::terminal;
 
 use crate::runner::log::TaskLog;
 
 /// A longer line is split.
 const LINE_BYTES_MAX: usize = 16 << 10;
 /// The number of final lines in which the error is searched for.
-const LAST_LINES: usize = 40;
+const LAST_LINES: usize = 200;
 /// The length of an error line in a reason.
 const SUMMARY_CHARS_MAX: usize = 300;
 
@@ -70,23 +71,8 @@ impl<'a> CommandOutput<'a> {
     }
 
     pub(super) fn error_line(&mut self) -> String {
-        summary(last_error(self.last.make_contiguous()).unwrap_or_default())
-    }
-}
-
-/// The last line that names an error, or else the last one that is not empty. Indented lines are
-/// usually stack frames, whose source code can look like an error.
-fn last_error(lines: &[String]) -> Option<&str> {
-    let is_error = |line: &String| {
-        !terminal::plain(line).starts_with(char::is_whitespace) && excerpt::names_error(line)
-    };
-    match lines.iter().rposition(is_error) {
-        // The header of a Python stack stands for the exception after it.
-        Some(last) => excerpt::error_line(&lines[last..]),
-        None => lines
-            .iter()
-            .rfind(|line| !line.trim().is_empty())
-            .map(String::as_str),
+        let output = self.last.make_contiguous().join("\n");
+        summary(&cause::error_line(&output).unwrap_or_default())
     }
 }
 
@@ -97,32 +83,4 @@ pub(super) fn summary(text: &str) -> String {
     chars
         .map(|c| if c.is_control() { ' ' } else { c })
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_last_error_is_the_exception_and_no_line_of_its_stack() {
-        let header = "Traceback (most recent call last):";
-        let frame = "    with self.wrap_database_errors:";
-        let duplicate = "django.db.utils.IntegrityError: could not create unique index";
-        let missing = "shop.models.DoesNotExist: no such order";
-        for (lines, expected) in [
-            (
-                &[frame, duplicate, "DETAIL:  Key (a)=(1)", ""][..],
-                duplicate,
-            ),
-            (&["OSError: 2", header, frame, missing, "bye"], missing),
-            (&[frame, missing, ""], missing),
-            (
-                &["error: retrying", "fatal: gave up", "bye"],
-                "fatal: gave up",
-            ),
-        ] {
-            let lines: Vec<String> = lines.iter().map(|line| (*line).to_owned()).collect();
-            assert_eq!(last_error(&lines), Some(expected));
-        }
-    }
 }

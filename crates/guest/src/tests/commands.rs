@@ -207,6 +207,27 @@ fn exec_relays_input_and_masked_output_and_marks_the_instance() {
 }
 
 #[test]
+fn exec_of_a_program_that_cannot_run_ends_as_in_a_shell() {
+    let daemon = TestDaemon::serving(release());
+    for (program, code, hint) in [
+        ("ls -l", 127, "pass its words separately"),
+        ("no-such-program", 127, "sh -c"),
+        ("/no/such", 127, "check the path"),
+        ("/etc/passwd", 126, "permission denied"),
+    ] {
+        let (_, stderr, end) = outputs(daemon.call(&GuestRequest::Exec(GuestExec {
+            argv: vec![program.to_owned()],
+            ..GuestExec::default()
+        })));
+        assert_eq!(end, GuestReply::Exited(ProcessEnd::Code(code)));
+        assert!(
+            stderr.starts_with(program) && stderr.contains(hint),
+            "{stderr}"
+        );
+    }
+}
+
+#[test]
 fn a_terminal_is_resized_and_its_command_gets_signals() {
     let daemon = TestDaemon::serving(release());
     let mut client = daemon.call(&GuestRequest::Exec(GuestExec {

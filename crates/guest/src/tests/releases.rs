@@ -165,6 +165,9 @@ fn a_boot_test_needs_no_farm() {
 
     let daemon = TestDaemon::start(image());
     let error = control::install(&daemon.machine, &json[..], &["fail", "migrate"]).unwrap_err();
-    assert_eq!(error.to_string(), "command fail exited with code 6");
+    assert_eq!(
+        error.to_string(),
+        "command fail exited with code 6: KeyError: 1"
+    );
     assert!(daemon.running_units().is_empty() && !daemon.machine.path("/runs").exists());
 }

@@ -18,26 +18,17 @@ const PHRASES: [&str; 5] = [
     "Segmentation fault",
 ];
 
-pub(crate) fn is_error(priority: u8, message: &[u8]) -> bool {
+/// Whether a message with this journal priority reports an error.
+pub fn is_error(priority: u8, message: &[u8]) -> bool {
     let text = String::from_utf8_lossy(&message[..message.len().min(EXAMINED)]);
     priority <= 3
         || has_server_error_status(&text)
-        || level_field(&text)
-            .or_else(|| level_marker(&text))
-            .unwrap_or_else(|| names_exception(&text))
+        || stated_level(&text).unwrap_or_else(|| names_exception(&text))
 }
 
-/// Picks the line that most likely says why a service ended: its last error line, or else its last.
-/// Each line comes with whether it reports an error.
-pub(crate) fn cause<'a>(lines: &[(bool, &'a str)]) -> Option<&'a str> {
-    let mut lines = lines
-        .iter()
-        .rev()
-        .filter(|(_, text)| !text.trim().is_empty());
-    let error = lines
-        .clone()
-        .find(|(is_error, text)| *is_error && !has_server_error_status(text));
-    error.or_else(|| lines.next()).map(|(_, text)| text.trim())
+/// Whether the line's level is that of an error, if it states one.
+pub(crate) fn stated_level(text: &str) -> Option<bool> {
+    level_field(text).or_else(|| level_marker(text))
 }
 
 /// The words of a text, each with what precedes and follows it.
@@ -99,7 +90,7 @@ fn names_exception(text: &str) -> bool {
 }
 
 /// An access log's `"GET / HTTP/1.1" 502`.
-fn has_server_error_status(text: &str) -> bool {
+pub(crate) fn has_server_error_status(text: &str) -> bool {
     let status = text
         .split_once(" HTTP/")
         .and_then(|(_, rest)| rest.split(' ').nth(1));
@@ -151,22 +142,5 @@ mod tests {
         ] {
             assert!(!is_error(6, line.as_bytes()), "{line}");
         }
-    }
-
-    #[test]
-    fn the_cause_is_the_last_error_line_or_else_the_last_line() {
-        let cause_of = |text: &'static str| {
-            let lines = text
-                .lines()
-                .map(|line| (is_error(6, line.as_bytes()), line));
-            cause(&Vec::from_iter(lines))
-        };
-        let node = "TypeError: x is undefined\n    at main (a.js:1)\n\nNode.js v22";
-        assert_eq!(cause_of(node).unwrap(), "TypeError: x is undefined");
-        assert_eq!(
-            cause_of("GET / HTTP/1.1 500\nno database\n\n").unwrap(),
-            "no database"
-        );
-        assert_eq!(cause_of(""), None);
     }
 }
