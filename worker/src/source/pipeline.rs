@@ -134,6 +134,11 @@ pub(super) fn check_triggers_match(
             "no trigger of pipeline {} wants the changed files",
             pipeline.name
         )
+    } else if pipeline.triggers.is_empty() {
+        let name = &pipeline.name;
+        format!(
+            "pipeline {name} has no triggers; add `triggers: [{{ git: {{}} }}]` to run it on pushes"
+        )
     } else {
         format!(
             "no trigger of pipeline {} wants branch {branch}",

@@ -19,7 +19,15 @@ impl ReadinessChecks {
         if let Some(logs) = &azure.options.logs {
             let (id, key) = (&logs.rule, "`azure.logs.rule`");
             match monitor::rule(id) {
-                Ok(call) => drop(self.existing(&call, id, key, &mut findings).await),
+                Ok(call) => {
+                    let rule = self.existing(&call, id, key, &mut findings).await;
+                    if rule.is_some_and(|rule| rule["kind"] == "Direct") {
+                        let problem =
+                            format!("{id} is a rule for direct ingestion, not for agents");
+                        let fix = format!("set {key} to the template's output `logsRule`");
+                        findings.push(FleetFinding::blocker(problem, fix));
+                    }
+                }
                 Err(problem) => findings.push(FleetFinding::blocker(
                     problem.to_string(),
                     format!("correct {key}"),

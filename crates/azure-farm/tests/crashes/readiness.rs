@@ -295,7 +295,7 @@ async fn an_identity_or_a_log_rule_is_reported_until_it_exists() {
     let body = json!({"location": REGION, "properties": {"destinations": {}, "dataFlows": []}});
     for (id, key, version) in [
         (identity, "azure.identity", "2023-01-31"),
-        (rule, "azure.logs.rule", "2023-03-11"),
+        (rule.clone(), "azure.logs.rule", "2023-03-11"),
     ] {
         let expected = format!("{id} does not exist: correct `{key}`");
         assert_blocked(&examine(&site, &set).await[..1], &[&expected]);
@@ -307,6 +307,13 @@ async fn an_identity_or_a_log_rule_is_reported_until_it_exists() {
             .expect(key);
     }
     assert_eq!(examine(&site, &set).await, []);
+
+    let mut direct = body;
+    direct["kind"] = json!("Direct");
+    let put = ArmCall::new(Method::PUT, format!("{rule}?api-version=2023-03-11"));
+    let written = bench.azure.run(&put.with_json(&direct), LONG).await;
+    written.expect("a rule");
+    assert_blocked(&examine(&site, &set).await, &["not for agents"]);
 }
 
 #[tokio::test]
