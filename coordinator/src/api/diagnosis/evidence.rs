@@ -159,6 +159,9 @@ impl EvidenceQuery {
             for bytes in documents {
                 let one = v1::InstanceEvidence::decode(bytes.as_slice()).ok();
                 let one = one.filter(|one| self.wants(token, one, &found));
+                if let Some(place) = one.as_ref().and_then(|one| self.repeated(one, &found)) {
+                    found.remove(place);
+                }
                 found.extend(one);
                 if found.len() == DOCUMENTS_MAX {
                     return Ok(found);
@@ -166,6 +169,23 @@ impl EvidenceQuery {
             }
         }
         Ok(found)
+    }
+
+    /// The place of a newer document that only reports the replacement of this failed instance. A
+    /// fleet's list leaves it out, and an instance's keeps it.
+    fn repeated(
+        &self,
+        one: &v1::InstanceEvidence,
+        newer: &[v1::InstanceEvidence],
+    ) -> Option<usize> {
+        let is_fleets = self.rollout.is_none() && self.instance.is_empty();
+        let is_whole = one.cause == "failed" && one.problem.is_empty();
+        let place = newer
+            .iter()
+            .rposition(|other| other.instance == one.instance)?;
+        let is_repeated =
+            newer[place].cause == "rolled_back" && newer[place].release == one.release;
+        (is_fleets && is_whole && is_repeated).then_some(place)
     }
 
     fn wants(
@@ -244,6 +264,10 @@ mod tests {
         assert_eq!(
             read(None, "a-0", 0),
             "a-0 rolled_back, a-0 failed, a-0 unhealthy"
+        );
+        assert_eq!(
+            read(None, "", 4),
+            "a-2 unhealthy, a-1 rolled_back, a-0 failed, a-0 unhealthy"
         );
         assert_eq!(read(None, "", 9), "a-2 unhealthy");
     }
