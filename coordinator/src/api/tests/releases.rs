@@ -105,6 +105,17 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_local_says_when_it_applies_and_that_a_rollback_keeps_it() {
+    let member = serving().await;
+    let limited = format!("{}  local: {{ memory: 512MiB }}\n", fleet("info"));
+    let notes = hold(&member, limited.clone()).await.settings_notes.concat();
+    assert!(notes.contains("oast fleet restart web-prod"), "{notes}");
+    assert!(notes.contains("a rollback keeps the new one"), "{notes}");
+    let again = hold(&member, limited).await.settings_notes.concat();
+    assert!(!again.contains("`local`"), "{again}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn apply_and_the_plan_report_all_obstacles_together() {
     let member = serving().await;
     let unfit = format!(
