@@ -65,7 +65,7 @@ use crate::publish::ImageGallery;
 use crate::remote_store;
 use crate::renew;
 use crate::runner::{self, TaskRunner};
-use crate::session::{WorkerHello, WorkerSession};
+use crate::session::{SessionHello, WorkerSession};
 use crate::shell::{self, ShellService};
 use crate::source::SourceExecutor;
 use crate::source::git::{GitFetcher, PrepareError};
@@ -571,7 +571,7 @@ fn worker_hello(
     build: BuildInfo,
     incarnation: u64,
     reached: &ProviderSet,
-) -> WorkerHello {
+) -> SessionHello {
     let providers = reached.names();
     let mut capabilities = config.capabilities.clone();
     if providers.is_empty() {
@@ -583,7 +583,7 @@ fn worker_hello(
         .into_iter()
         .filter(|guest| !vm::is_supported(*guest));
     capabilities.extend(lacking.map(|guest| guest.unsupported_capability().to_owned()));
-    WorkerHello {
+    SessionHello {
         name: config.name.clone(),
         incarnation,
         region: config.region.clone().unwrap_or_default(),

@@ -25,6 +25,7 @@ use tokio::net::TcpStream;
 
 pub mod conformance;
 pub mod local;
+pub(crate) mod sets;
 
 /// A provider's reference to an image.
 #[derive(Clone, Debug, PartialEq, Eq)]

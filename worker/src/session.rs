@@ -79,7 +79,7 @@ const GOODBYE: Duration = Duration::from_secs(3);
 
 /// The worker's description of itself.
 #[derive(Clone, Debug)]
-pub struct WorkerHello {
+pub struct SessionHello {
     /// Its name.
     pub name: String,
     /// Identifies this start of the process.
@@ -102,7 +102,7 @@ pub struct WorkerHello {
 #[derive(Debug)]
 pub struct WorkerSession {
     /// This worker's description.
-    pub introduction: WorkerHello,
+    pub introduction: SessionHello,
     /// The members to connect to.
     pub coordinators: MemberAddresses,
     /// Keeps a worker with an unshared store from accepting tasks.

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 
-use super::driver::{DriverReport, InstanceIdentity};
+use super::driver::{DriverReport, InstanceKey};
 use super::examine::{self, SetObstacle};
 use super::guest::GuestCredentials;
 use super::health::HealthVerdict;
@@ -296,7 +296,7 @@ struct CloudContext {
     clock: SharedClock,
     tasks: TaskRegistry,
     stop: CancellationToken,
-    reports: mpsc::Sender<(InstanceIdentity, DriverReport)>,
+    reports: mpsc::Sender<(InstanceKey, DriverReport)>,
     verdicts: mpsc::Sender<(String, HealthVerdict)>,
     drains: mpsc::Sender<DrainResult>,
 }
@@ -333,7 +333,7 @@ pub struct LocalCloud {
     balancers: LoadBalancers,
     spent: SpentIds,
     events: mpsc::Receiver<CloudEvent>,
-    reports: mpsc::Receiver<(InstanceIdentity, DriverReport)>,
+    reports: mpsc::Receiver<(InstanceKey, DriverReport)>,
     verdicts: mpsc::Receiver<(String, HealthVerdict)>,
     drains: mpsc::Receiver<DrainResult>,
 }
@@ -689,7 +689,7 @@ impl LocalCloud {
         }
     }
 
-    async fn on_report(&mut self, identity: &InstanceIdentity, report: DriverReport) {
+    async fn on_report(&mut self, identity: &InstanceKey, report: DriverReport) {
         let Some(set) = self.sets.get_mut(&identity.set) else {
             return;
         };
@@ -726,7 +726,7 @@ impl LocalCloud {
         }
     }
 
-    async fn remove_instance(&mut self, identity: &InstanceIdentity) -> Result<(), CloudError> {
+    async fn remove_instance(&mut self, identity: &InstanceKey) -> Result<(), CloudError> {
         let Some(set) = self.sets.get_mut(&identity.set) else {
             return Ok(());
         };

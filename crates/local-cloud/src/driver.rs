@@ -69,7 +69,7 @@ pub enum DriverReport {
 
 /// Identifies an instance.
 #[derive(Clone, Debug)]
-pub struct InstanceIdentity {
+pub struct InstanceKey {
     /// Its set.
     pub set: String,
     /// Its id.
@@ -82,7 +82,7 @@ pub struct InstanceIdentity {
 #[derive(Debug)]
 pub struct InstanceDriver {
     /// The instance's identity.
-    pub identity: InstanceIdentity,
+    pub identity: InstanceKey,
     /// Runs boots.
     pub runtime: Arc<dyn InstanceRuntime>,
     /// The instance's backend in the balancer.
@@ -92,7 +92,7 @@ pub struct InstanceDriver {
     /// The desired state.
     pub goals: watch::Receiver<InstanceGoal>,
     /// Receives the reports, each with the instance's identity.
-    pub reports: mpsc::Sender<(InstanceIdentity, DriverReport)>,
+    pub reports: mpsc::Sender<(InstanceKey, DriverReport)>,
     /// Stops the driver and the boot without changing the goal.
     pub stop: CancellationToken,
 }
@@ -152,7 +152,7 @@ impl InstanceDriver {
         goal: &InstanceGoal,
         running: &mut Option<Box<dyn RunningBoot>>,
     ) -> Result<DriverReport, BootError> {
-        let InstanceIdentity { set, id, number } = self.identity.clone();
+        let InstanceKey { set, id, number } = self.identity.clone();
         let spec = BootSpec {
             set,
             id,

@@ -18,7 +18,9 @@ pub mod route;
 pub mod rules;
 #[cfg(test)]
 mod tests;
-pub mod user_data;
+
+/// Azure limits user data to 64 KiB of base64.
+pub const USER_DATA_MAX: usize = 48 << 10;
 
 /// Whether a value is left out of files and stored records.
 pub fn is_unset<T: Default + PartialEq>(value: &T) -> bool {

@@ -4,12 +4,14 @@
 //! the secrets' values to a lease, and the worker combines both with [`ReleaseSettings::resolve`].
 //! See `docs/decisions/0075-releases.md`.
 
+pub mod user_data;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::azure::user_data::USER_DATA_MAX;
+use crate::azure::USER_DATA_MAX;
 use crate::fleet::VersionRef;
 pub use crate::fleet::{ParseReleaseError, ReleaseRef, SettingsRevision};
 use crate::ids::RolloutId;

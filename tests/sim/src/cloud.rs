@@ -13,6 +13,7 @@ use oast_model::ids::{LeaseToken, TaskId};
 use oast_model::names::{FleetName, InstanceName};
 
 use crate::bugs::{Bug, planted};
+use crate::plan::Guests;
 use crate::queue::{MS, Micros};
 use crate::rng::Rng;
 
@@ -53,17 +54,6 @@ impl Quality {
 
 /// The value of a variable or secret with which no service starts.
 pub const FATAL: &str = "fatal";
-
-/// What the instances have instead of, or as, a guest daemon.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Guests {
-    /// They need no release.
-    Absent,
-    /// They wait for a release, and report its revision.
-    Reporting,
-    /// They wait for a release, but only the ledger knows which one they have.
-    Silent,
-}
 
 /// The settings that an instance has accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use oast_model::ledger::{Ledger, ScopedKind, VERSION};
 use oast_replication::consensus::options::RaftOptions;
 
-use crate::cloud::Guests;
 use crate::queue::{MS, Micros, SECOND};
 use crate::rng::Rng;
 
@@ -169,4 +168,15 @@ impl Plan {
         let owner = format!("team-{team}").parse().expect("a valid name");
         ledger.key_for(kind, &owner, &self.name_of(kind.as_str(), team))
     }
+}
+
+/// What the instances have instead of, or as, a guest daemon.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Guests {
+    /// They need no release.
+    Absent,
+    /// They wait for a release, and report its revision.
+    Reporting,
+    /// They wait for a release, but only the ledger knows which one they have.
+    Silent,
 }

@@ -96,7 +96,7 @@ impl FakeDaemon {
 
     fn note(&self, what: &str) {
         let line = format!("{} {what}", self.id);
-        self.journal.lock().unwrap().push(line);
+        self.journal.lock().expect("not poisoned").push(line);
     }
 
     fn set_mode(&self, mode: GuestMode) {
@@ -129,13 +129,13 @@ impl FakeDaemon {
             self.crash();
             self.crash();
         }
-        *self.release.lock().unwrap() = Some(release);
+        *self.release.lock().expect("not poisoned") = Some(release);
     }
 
     /// A command that fails. A connection that reads from the start ends in the middle of a line.
     fn run(&self, run: &GuestRun) -> Vec<GuestReply> {
         const OUTPUT: &[u8] = b"begin\r\nError: no table\nbye";
-        if self.release.lock().unwrap().is_none() {
+        if self.release.lock().expect("not poisoned").is_none() {
             let (kind, message) = (GuestRefusalKind::NoRelease, String::new());
             return vec![GuestReply::Refused(GuestRefusal { kind, message })];
         }
@@ -148,7 +148,7 @@ impl FakeDaemon {
             data: WireBytes(data.to_vec()),
         };
         let mut replies = vec![GuestReply::Started { attached }];
-        match usize::try_from(run.offset).unwrap() {
+        match usize::try_from(run.offset).expect("a small offset") {
             0 => replies.push(output(&OUTPUT[..10])),
             offset => {
                 let end = GuestRunOutcome::Ended(ProcessEnd::Code(3));
@@ -161,8 +161,8 @@ impl FakeDaemon {
     async fn serve(self: Arc<Self>, socket: DuplexStream) -> io::Result<()> {
         let acceptor = TlsAcceptor::from(tls::server_config(&self.key));
         let mut stream = acceptor.accept(socket).await?;
-        let holder = tls::peer_key(stream.get_ref().1).unwrap();
-        let session = tls::session_secret(stream.get_ref().1).unwrap();
+        let holder = tls::peer_key(stream.get_ref().1).expect("a client key");
+        let session = tls::session_secret(stream.get_ref().1).expect("a finished handshake");
         let hello: WorkerHello = read(&mut stream).await?;
         if let Err(error) = GuestTicket::verify(&hello.ticket, &self.identity, holder, 0) {
             let (kind, message) = (GuestRefusalKind::Denied, error.to_string());
@@ -178,7 +178,9 @@ impl FakeDaemon {
         if let Some(commitment) = hello.commitment {
             let reveal = read(&mut stream).await?;
             let binding = SessionBinding::accept(&session, &commitment, &random, &reveal);
-            let proof = binding.unwrap().local_proof(self.machine.as_bytes());
+            let proof = binding
+                .expect("an honest worker")
+                .local_proof(self.machine.as_bytes());
             write(&mut stream, GuestReply::Proof(proof)).await?;
         }
         let request: GuestRequest = read(&mut stream).await?;
@@ -266,24 +268,27 @@ impl CloudWithDaemons {
     }
 
     pub(crate) fn daemon(&self, id: &str) -> Arc<FakeDaemon> {
-        self.daemons.lock().unwrap()[id].clone()
+        self.daemons.lock().expect("not poisoned")[id].clone()
     }
 
     /// What has changed machines and daemons since the last call.
     pub(crate) fn take_journal(&self) -> Vec<String> {
-        std::mem::take(&mut *self.journal.lock().unwrap())
+        std::mem::take(&mut *self.journal.lock().expect("not poisoned"))
     }
 
     /// Gives an instance a new disk.
     pub(crate) fn boot(&self, id: &str, identity: Option<&str>) {
-        let mut daemons = self.daemons.lock().unwrap();
+        let mut daemons = self.daemons.lock().expect("not poisoned");
         daemons.remove(id);
-        self.journal.lock().unwrap().push(format!("{id} boot"));
+        self.journal
+            .lock()
+            .expect("not poisoned")
+            .push(format!("{id} boot"));
         if let Some(identity) = identity {
             let daemon = FakeDaemon {
                 id: id.to_owned(),
                 key: GuestKeyPair::generate(),
-                identity: InstanceIdentity::from_json(identity.as_bytes()).unwrap(),
+                identity: InstanceIdentity::from_json(identity.as_bytes()).expect("an identity"),
                 machine: id.to_owned(),
                 journal: self.journal.clone(),
                 status: watch::Sender::new(GuestStatus::default()),
@@ -337,14 +342,20 @@ impl FleetProvider for CloudWithDaemons {
     async fn create(&self, target: &OperationTarget, image: &ImageRef) -> Observed {
         let made = self.provider.create(target, image).await?;
         self.boot(&target.id, target.identity.as_deref());
-        self.journal.lock().unwrap().extend(target.settings.clone());
+        self.journal
+            .lock()
+            .expect("not poisoned")
+            .extend(target.settings.clone());
         Ok(made)
     }
 
     async fn reimage(&self, target: &OperationTarget, image: &ImageRef) -> Observed {
         let made = self.provider.reimage(target, image).await?;
         self.boot(&target.id, target.identity.as_deref());
-        self.journal.lock().unwrap().extend(target.settings.clone());
+        self.journal
+            .lock()
+            .expect("not poisoned")
+            .extend(target.settings.clone());
         Ok(made)
     }
 
@@ -372,7 +383,12 @@ impl FleetProvider for CloudWithDaemons {
         &self,
         instance: &InstanceObservation,
     ) -> Result<DaemonStream, ProviderError> {
-        let daemon = self.daemons.lock().unwrap().get(&instance.id).cloned();
+        let daemon = self
+            .daemons
+            .lock()
+            .expect("not poisoned")
+            .get(&instance.id)
+            .cloned();
         let daemon = daemon.ok_or_else(|| failure(ErrorKind::Transient, "connection refused"))?;
         let (near, far) = tokio::io::duplex(64 << 10);
         // A worker may disconnect at any time.

@@ -12,7 +12,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use oast_guest_protocol::USER_DATA_PREFIX;
-use oast_model::azure::user_data::{SETTINGS_LINE, USER_DATA_MAX};
+use oast_model::azure::USER_DATA_MAX;
+use oast_model::release::user_data::SETTINGS_LINE;
 use oast_worker::provider::{ErrorKind, OperationTarget, ProviderError};
 use serde_json::Value;
 

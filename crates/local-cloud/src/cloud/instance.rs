@@ -14,7 +14,7 @@ use super::set::CloudSet;
 use super::{CloudContext, CloudError, DrainResult};
 use crate::backend::{BackendHealth, PoolBackend};
 use crate::balancer;
-use crate::driver::{DriverReport, InstanceDriver, InstanceGoal, InstanceIdentity};
+use crate::driver::{DriverReport, InstanceDriver, InstanceGoal, InstanceKey};
 use crate::examine;
 use crate::guest::DAEMON_PORT;
 use crate::health::{self, HealthVerdict};
@@ -91,7 +91,7 @@ impl CloudInstance {
             slot.pool.add(Arc::clone(&backend));
         }
         let goals = watch::Sender::new(goal(shared, &record, &set.record.spec));
-        let identity = InstanceIdentity {
+        let identity = InstanceKey {
             set: record.set.clone(),
             id: record.id.clone(),
             number: record.number,

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::USER_DATA_MAX;
 use super::rules::{self, RuleViolation, USER_TAGS_MAX};
-use super::user_data::USER_DATA_MAX;
 use crate::document::{TextSpan, YamlKey, YamlValue};
 use crate::format::*;
 

@@ -20,12 +20,13 @@ use super::rollout_start::begin;
 use super::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Rollout, RolloutRequest,
 };
-use crate::azure::user_data::{USER_DATA_MAX, user_data_size};
+use crate::azure::USER_DATA_MAX;
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::names::{FleetName, SecretName};
 use crate::pipeline::{AppSpec, OsFamily};
+use crate::release::user_data::user_data_size;
 use crate::release::{
     RELEASE_SECRETS_MAX, ReleaseRef, SettingChange, SettingsMismatch, SettingsProblem,
     SettingsRevision,

@@ -340,7 +340,11 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
     let app = AppBench::new().await;
     app.steps(1, &app.deploy(1, 7, "A")).await;
     let leader = Arc::new(FakeLeader::default());
-    let guests = GuestClient::new(leader.clone(), app.bench.executor.clock.clone(), &app.metrics);
+    let guests = GuestClient::new(
+        leader.clone(),
+        app.bench.executor.clock.clone(),
+        &app.metrics,
+    );
     let daemons = guests.for_watch(app.cloud.clone(), &app.bench.fleet.name);
     let identity = daemons.identity().await.unwrap();
     let mut seen = app.cloud.observe("web-prod").await.unwrap();

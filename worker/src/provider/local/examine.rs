@@ -9,8 +9,8 @@ use tonic::Code;
 
 use super::convert::wire_spec;
 use super::{CALL, LocalProvider, timed};
-use crate::fleet::set_spec;
 use crate::provider::FleetExamination;
+use crate::provider::sets::set_spec;
 
 /// Permits change when the local cloud restarts. A waiting rollout must notice that in time.
 const VALID_FOR: Duration = Duration::from_secs(10);

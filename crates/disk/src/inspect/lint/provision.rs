@@ -19,7 +19,7 @@ const MONITOR_AGENT: &str = "/opt/microsoft/azuremonitoragent";
 
 /// The result of the provisioning rules.
 #[derive(Debug)]
-pub struct GuestReport {
+pub struct ProvisioningReport {
     /// The problems.
     pub findings: Vec<LintFinding>,
     /// Whether an agent reports to Azure that the VM is ready.
@@ -36,7 +36,7 @@ pub fn check(
     disk: &DiskReader,
     command_line: &str,
     own_agent: Option<&str>,
-) -> Result<GuestReport, Ext4ReadError> {
+) -> Result<ProvisioningReport, Ext4ReadError> {
     let units = InstalledUnits::read(disk, command_line)?;
     let agents = InstalledAgents::read(disk, &units)?;
     let mut findings = Vec::new();
@@ -98,7 +98,7 @@ pub fn check(
         None => FeatureFit::yes(name, ""),
         Some(problem) => FeatureFit::no(name, problem.reason),
     });
-    Ok(GuestReport {
+    Ok(ProvisioningReport {
         findings,
         reports_ready,
         features: features.into(),

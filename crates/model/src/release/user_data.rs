@@ -11,8 +11,6 @@ use crate::names::SecretName;
 use crate::release::ReleaseSettings;
 use crate::resource::{AzureInstances, FleetSettings, SettingValue};
 
-/// Azure limits user data to 64 KiB of base64.
-pub const USER_DATA_MAX: usize = 48 << 10;
 /// Starts the last line of user data, which holds [`settings_document`].
 pub const SETTINGS_LINE: &str = "# oast-settings: ";
 /// Room for the guest daemon's identity document, or else for the variables that Oast sets.

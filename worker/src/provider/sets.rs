@@ -1,0 +1,77 @@
+//! Describes a fleet's scale sets to its provider.
+
+use std::collections::BTreeMap;
+
+use oast_guest_protocol::{HEALTH_PATH, HEALTH_PORT};
+use oast_http::ProbeOptions;
+use oast_model::names::NAME_MAX;
+use oast_model::pipeline::RequestOptions;
+use oast_model::resource::{FleetSpec, HealthProbe, ScaleSet};
+
+use super::{HealthCheck, ImageRef, SetSpec};
+
+/// The cloud's name of a fleet's set.
+pub fn cloud_set(fleet: &FleetSpec, set: &ScaleSet) -> String {
+    let name = format!("{}--{}", fleet.name.external(), set.name);
+    if name.len() <= NAME_MAX {
+        return name;
+    }
+    // The hash distinguishes long names that are equal after truncation.
+    let hash = blake3::hash(name.as_bytes()).to_hex();
+    let cut = name[..NAME_MAX - 17].trim_end_matches('-');
+    format!("{cut}-{}", &hash[..16])
+}
+
+/// A set's spec for its provider. `model` is the version that scale-out may use, which must be
+/// known to be good.
+pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> SetSpec {
+    let health = &fleet.health;
+    let service_port = fleet.instance_port().unwrap_or(HEALTH_PORT);
+    let (port, path, status, options) = match fleet.probe() {
+        HealthProbe::Http(http) => {
+            let options = probe_options(&http.options);
+            (service_port, http.path.as_str(), http.status, options)
+        }
+        HealthProbe::Tcp(port) => (port, "", 200, ProbeOptions::default()),
+        HealthProbe::Daemon => (HEALTH_PORT, HEALTH_PATH, 200, ProbeOptions::default()),
+    };
+    SetSpec {
+        name: cloud_set(fleet, set),
+        fleet: fleet.name.to_string(),
+        listen: fleet.listen,
+        service_port,
+        health: HealthCheck {
+            port: (port != service_port).then_some(port),
+            path: path.to_owned(),
+            status,
+            options,
+            interval: health.interval.duration(),
+            timeout: health.timeout.duration(),
+            healthy_after: health.healthy_after,
+            unhealthy_after: health.unhealthy_after,
+        },
+        drain_timeout: fleet.drain.timeout.duration(),
+        model,
+        first: None,
+        tags: team_tags(fleet.team.as_str()),
+        region: set.region.as_ref().map(ToString::to_string),
+        azure: fleet.azure.as_deref().cloned(),
+        local: fleet.local.as_deref().cloned(),
+    }
+}
+
+/// The tags that name a set's owner. Data disks and adopted sets outlive a team, so the name of a
+/// recreated team includes its id.
+pub fn team_tags(owner: &str) -> BTreeMap<String, String> {
+    [("team".to_owned(), owner.to_owned())].into()
+}
+
+/// Converts the keys of a check to the options of its probe.
+pub(crate) fn probe_options(keys: &RequestOptions) -> ProbeOptions {
+    ProbeOptions {
+        host: keys.host.clone(),
+        headers: keys.headers.clone(),
+        https: keys.https,
+        follow_redirects: keys.follow_redirects,
+    }
+}
