@@ -21,11 +21,21 @@ pub struct LogWorkspaces {
     pub(crate) usual: Option<String>,
 }
 
+/// Explains the usual mistake: the workspace's resource ID in place of its GUID.
+pub(crate) fn workspace_problem(workspace: &str) -> Option<String> {
+    workspace.contains('/').then(|| {
+        "the worker's `azure.workspace` is a resource ID; set it to the workspace's GUID, the template's output `workspaceId`".to_owned()
+    })
+}
+
 impl LogWorkspaces {
     async fn rows(&self, workspace: Option<&str>, query: &str) -> Result<Vec<Vec<Value>>, String> {
         let workspace = workspace
             .or(self.usual.as_deref())
             .ok_or("no workspace: give the gate a `workspace`, or the worker `azure.workspace`")?;
+        if let Some(problem) = workspace_problem(workspace) {
+            return Err(problem);
+        }
         let rows = match ArmName::new(workspace) {
             Ok(workspace) => self.analytics.rows(&workspace, query, WITHIN).await,
             Err(problem) => Err(problem),
@@ -90,6 +100,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_resource_id_is_not_a_workspace() {
+        let problem = workspace_problem("/subscriptions/s/resourceGroups/g/workspaces/logs");
+        assert!(problem.is_some_and(|text| text.contains("`workspaceId`")));
+        assert_eq!(
+            workspace_problem("11111111-2222-3333-4444-555555555555"),
+            None
+        );
+    }
 
     #[test]
     fn a_value_is_one_number_of_one_row() {

@@ -176,6 +176,10 @@ impl AzureComponents {
             tasks.clone(),
             cleanup_log.clone(),
         )?;
+        let workspace = settings.workspace.as_deref();
+        if let Some(problem) = workspace.and_then(analytics::workspace_problem) {
+            tracing::warn!(problem, "Log gates will have no result.");
+        }
         let logs = LogWorkspaces {
             analytics: AnalyticsClient::new(azure.clone(), storage.clone()),
             usual: settings.workspace.clone(),

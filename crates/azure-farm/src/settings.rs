@@ -51,7 +51,7 @@ pub struct AzureSettings {
     /// `Standard_D2as_v5`.
     #[serde(default = "sizes")]
     pub sizes: Vec<String>,
-    /// Id of the default Log Analytics workspace for gates.
+    /// GUID of the default Log Analytics workspace for gates: the template's output `workspaceId`.
     #[serde(default)]
     pub workspace: Option<String>,
     /// Id prefixes, such as a resource group's id, that pipelines may use as a base. Default:

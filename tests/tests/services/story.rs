@@ -303,7 +303,7 @@ async fn scale_out(shop: &Shop<'_>) -> Result<()> {
     let first = shop.serving(STAGING, 1).await?;
     shop.change(STAGING, |keys| {
         keys["maxCount"] = json!(2);
-        keys["scale"] = json!({"cpu": "5%"});
+        keys["scale"] = json!({"cpu": "5%", "warmup": "1s", "window": "2s"});
     })?;
     let load = Traffic::begin(&first[0], "/work", 8);
     let both = shop.serving(STAGING, 2).await?;
