@@ -295,6 +295,15 @@ fn outdated_secrets(fleet: &json::Fleet) -> String {
     }
 }
 
+fn first_rollout_advice(fleet: &json::Fleet) -> String {
+    match &fleet.status {
+        Some(status) if status.state == "undeployed" => {
+            format!("oast rollout start {} IMAGE@CHANNEL", fleet.name)
+        }
+        _ => String::new(),
+    }
+}
+
 fn dash(text: &str) -> String {
     if text.is_empty() {
         "-".to_owned()
@@ -354,6 +363,7 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
         ("Retry", retry_advice(fleet)),
+        ("To deploy", first_rollout_advice(fleet)),
         ("Next", fleet.requested.clone()),
         ("Dropped", fleet.dropped.clone()),
         ("Policy", fleet.policy.join("; ")),

@@ -248,6 +248,9 @@ async fn delete(
         await_teardown(&client, name).await?;
     }
     note(format!("{} {name} is deleted.", kind.word()));
+    if matches!(kind, KindArgument::Fleet) {
+        note("Any secrets that were set for this fleet are deleted with it.");
+    }
     print_leftovers(&deleted);
     Ok(ProcessExit::Ok)
 }

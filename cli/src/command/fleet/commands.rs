@@ -23,9 +23,9 @@ pub struct RunCommandArgs {
     /// Fleet name
     fleet: String,
     /// An entry of the pipeline's `app.commands`
-    #[arg(required_unless_present = "argv", conflicts_with = "argv")]
+    #[arg(required_unless_present = "argv")]
     command: Option<String>,
-    /// Any program with its arguments (team administrators only)
+    /// Instead of COMMAND, any program with its arguments (team administrators only)
     #[arg(last = true, value_name = "PROGRAM")]
     argv: Vec<String>,
     /// Stop the command after this long [default: its own timeout, or 10m]
@@ -71,6 +71,11 @@ pub async fn run(
     output: OutputArgs,
     args: &RunCommandArgs,
 ) -> anyhow::Result<ProcessExit> {
+    if args.command.is_some() && !args.argv.is_empty() {
+        let hint = "leave its name out, and write the whole program after `--`";
+        let error = CliError::usage("a command of `app.commands` takes no arguments");
+        return Err(error.hint(hint).into());
+    }
     let client = connect.client()?;
     let request = v1::RunCommandRequest {
         request_id: random::request_id(),

@@ -112,6 +112,9 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
             Some(Output::Stdout(bytes)) => write(std::io::stdout().lock(), &bytes)?,
             Some(Output::Stderr(bytes)) => write(std::io::stderr().lock(), &bytes)?,
             Some(Output::Exit(code)) => {
+                if code == 137 && !has_tty {
+                    note("Exit code 137 means SIGKILL. The instance may have run out of memory.");
+                }
                 return Ok(ProcessExit::Remote(u8::try_from(code).unwrap_or(u8::MAX)));
             }
             None => {}
