@@ -57,6 +57,9 @@ enum SecretCommand {
         /// Remove the limit to pipelines
         #[arg(long, conflicts_with = "pipelines")]
         any_pipeline: bool,
+        /// Keep the trailing newline of a piped value, as key files need
+        #[arg(long)]
+        keep_newline: bool,
     },
     /// Delete a secret that no repository or release uses
     Delete {
@@ -81,6 +84,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             any_branch,
             pipelines,
             any_pipeline,
+            keep_newline,
         } => {
             let limit = (*any_branch || !branches.is_empty()).then(|| v1::Branches {
                 patterns: branches.clone(),
@@ -92,7 +96,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let why = "no step receives a fleet's secret, so it has no branches or pipelines";
                 return Err(CliError::usage(why).into());
             }
-            block_on(set(connect, output, fleet, name, limit, pipelines))
+            block_on(set(
+                connect,
+                output,
+                fleet,
+                name,
+                limit,
+                pipelines,
+                *keep_newline,
+            ))
         }
         SecretCommand::Delete { name, yes } => block_on(delete(connect, fleet, name, *yes)),
         SecretCommand::List => block_on(list(connect, output, fleet)),
@@ -137,6 +149,7 @@ async fn set(
     name: &SecretName,
     limit: Option<v1::Branches>,
     pipelines: Option<v1::SecretPipelines>,
+    keep_newline: bool,
 ) -> anyhow::Result<ProcessExit> {
     // Check that a farm is configured before prompting for the secret.
     let client = connect.client()?;
@@ -144,7 +157,7 @@ async fn set(
     let value = if io::stdin().is_terminal() {
         prompt_for_secret(&format!("Value of {name} for {owner} (not shown): "))?
     } else {
-        read_piped_secret()?
+        read_piped_secret(io::stdin().lock(), keep_newline)?
     };
     if value.expose().is_empty() {
         let team = connect.explicit_team();
@@ -282,16 +295,16 @@ fn own_teams(who: v1::Identity) -> BTreeSet<String> {
     teams
 }
 
-fn read_piped_secret() -> anyhow::Result<Secret<Vec<u8>>> {
+fn read_piped_secret(input: impl Read, keep_newline: bool) -> anyhow::Result<Secret<Vec<u8>>> {
     let mut value = Vec::new();
-    io::stdin()
-        .lock()
-        .take(VALUE_MAX + 1)
-        .read_to_end(&mut value)?;
+    input.take(VALUE_MAX + 1).read_to_end(&mut value)?;
     if value.len() as u64 > VALUE_MAX {
         return Err(CliError::usage(format!("a secret has at most {VALUE_MAX} bytes")).into());
     }
-    Ok(Secret::new(without_line_break(value)))
+    Ok(Secret::new(match keep_newline {
+        true => value,
+        false => without_line_break(value),
+    }))
 }
 
 fn without_line_break(mut value: Vec<u8>) -> Vec<u8> {
@@ -486,5 +499,13 @@ mod tests {
             scope_flags(None, Some("shop"), Some(&limit), Some(&pipelines)),
             " --team shop --branch 'release/*' --pipeline web"
         );
+    }
+
+    #[test]
+    fn a_piped_value_keeps_its_line_break_on_request() {
+        for (keep_newline, expected) in [(true, "key\n"), (false, "key")] {
+            let value = read_piped_secret("key\n".as_bytes(), keep_newline).unwrap();
+            assert_eq!(value.expose().as_slice(), expected.as_bytes());
+        }
     }
 }

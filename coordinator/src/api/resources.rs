@@ -445,9 +445,28 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
         .chain(lenient)
         .chain(open)
         .chain(missing)
+        .chain(first_rollout_note(view, wanted))
         .chain(command_note(view, wanted))
         .chain(source_notes(view, wanted))
         .collect()
+}
+
+/// Tells a fleet without a version how to get the one that its channel already has.
+fn first_rollout_note(view: &Ledger, wanted: &resource::FleetSpec) -> Option<String> {
+    let (name, image) = (&wanted.name, &wanted.channel.image);
+    let fleet = view.fleets().get(name);
+    let has_one = fleet.is_some_and(|fleet| fleet.target.is_some() || fleet.requested.is_some());
+    // Such a fleet gets its versions by promotion.
+    let follows = (wanted.rollout.as_ref()).is_some_and(|policy| policy.after.is_some());
+    if has_one || follows {
+        return None;
+    }
+    let record = view.images().get(image);
+    let record = record.filter(|record| record.team == wanted.team)?;
+    let number = record.channels.get(&wanted.channel.channel)?;
+    Some(format!(
+        "Fleet {name} has no version yet. To start its channel's: oast rollout start {name} {image}:{number}"
+    ))
 }
 
 /// Names a hook or job that the fleet's current version cannot run. A later version may have it.

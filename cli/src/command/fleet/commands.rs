@@ -19,6 +19,9 @@ use crate::output::{DECLINED, OutputArgs, OutputFormat, ago, confirm, note, plai
 
 /// Arguments of `oast fleet run`.
 #[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "oast fleet run [OPTIONS] <FLEET> <COMMAND>\n       oast fleet run [OPTIONS] <FLEET> -- <PROGRAM>..."
+)]
 pub struct RunCommandArgs {
     /// Fleet name
     fleet: String,

@@ -140,6 +140,14 @@ async fn apply_and_the_plan_report_all_obstacles_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_fleet_is_told_how_to_start_the_version_of_its_channel() {
+    let member = serving().await;
+    let other = FLEET.replace("web-prod", "late").replace("8080", "8081");
+    let notes = member.apply(&other).await.unwrap().notes.concat();
+    assert!(notes.contains("oast rollout start late web:1"), "{notes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_empty_setting_differs_from_a_removed_one() {
     let member = serving().await;
     let changes = hold(&member, fleet("''")).await.changes;
