@@ -15,6 +15,7 @@ use oast_proto::v1;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use super::block_on;
+use super::rollout::control::request_plan;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -231,7 +232,11 @@ async fn delete(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let owner = SecretOwner::find(connect, &client, fleet).await?;
-    if !confirm(&format!("Delete secret {name} of {owner}?"), yes)? {
+    let risk = fleet.map_or(
+        "",
+        |_| " Earlier releases that use it cannot be restored without it.",
+    );
+    if !confirm(&format!("Delete secret {name} of {owner}?{risk}"), yes)? {
         return Ok(DECLINED);
     }
     let request = v1::DeleteSecretRequest {
@@ -247,7 +252,24 @@ async fn delete(
         })
         .await?;
     note(format!("Secret {name} is gone."));
+    if let Some(fleet) = fleet {
+        // Without a version, this plans a rollback. It fails if there is nothing to return to.
+        let request = v1::PlanRolloutRequest {
+            fleet: fleet.to_string(),
+            ..v1::PlanRolloutRequest::default()
+        };
+        let plan = request_plan(&client, request).await.unwrap_or_default();
+        if let Some(warning) = rollback_warning(&plan.problem) {
+            note(warning);
+        }
+    }
     Ok(ProcessExit::Ok)
+}
+
+/// Warns if the problem of a rollback's plan is a deleted secret.
+fn rollback_warning(problem: &str) -> Option<String> {
+    let is_missing = problem.contains("has no secret");
+    is_missing.then(|| format!("warning: a rollback would fail now: {}", plain(problem)))
 }
 
 /// The configured team, or else the only one that the caller has.
@@ -450,6 +472,8 @@ fn describe_scope(secret: &json::Secret) -> String {
 
 #[cfg(test)]
 mod tests {
+    use oast_model::release::{SettingsMismatch, SettingsProblem};
+
     use super::*;
 
     #[test]
@@ -507,5 +531,17 @@ mod tests {
             let value = read_piped_secret("key\n".as_bytes(), keep_newline).unwrap();
             assert_eq!(value.expose().as_slice(), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn only_a_rollback_that_lacks_a_secret_is_warned_of() {
+        let problem = SettingsProblem {
+            fleet: "prd".parse().unwrap(),
+            version: "shop:1".parse().unwrap(),
+            cause: SettingsMismatch::UnknownSecrets(vec!["db".parse().unwrap()]),
+        };
+        let warning = rollback_warning(&problem.to_string()).unwrap();
+        assert!(warning.contains("oast secret set db --fleet prd"));
+        assert_eq!(rollback_warning("rollout ro-7 is open"), None);
     }
 }

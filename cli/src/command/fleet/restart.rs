@@ -46,12 +46,8 @@ pub async fn restart(
             ..v1::PlanRolloutRequest::default()
         };
         // The restart itself reports why it cannot start.
-        let plan = request_plan(&client, request).await.unwrap_or_default();
-        match plan.to_revision == fleet.good_revision {
-            true => {
-                note("The newest secret versions were rolled back, so the instances keep theirs.")
-            }
-            false => note(plan.text.trim_end()),
+        if let Ok(plan) = request_plan(&client, request).await {
+            note(plan.text.trim_end());
         }
     }
     let which = match args.instances.as_slice() {

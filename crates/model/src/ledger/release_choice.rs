@@ -44,7 +44,8 @@ pub enum SettingsIntent {
     Declared,
     /// The declared ones for the good version, even if they are blocked.
     Retried,
-    /// The good ones with the newest secret versions.
+    /// The good ones with the newest secret versions, even if those are blocked: the old password may
+    /// have been revoked since they failed.
     Rotated,
     /// Those of the release that a rollback returns to.
     Restored,
@@ -274,7 +275,7 @@ impl<'a> Chooser<'a> {
             SettingsIntent::Retried => {
                 (self.pinned(&declared(&fleet.spec), SecretAge::Newest), None)
             }
-            SettingsIntent::Rotated => self.with_usable_secrets(self.good),
+            SettingsIntent::Rotated => (self.pinned(self.good, SecretAge::Newest), None),
         };
         let to = self.number_of(&content);
         let summary = RolloutSettings {
@@ -454,7 +455,7 @@ impl Ledger {
         request
     }
 
-    /// The request that rolls out the newest secret versions, if the good release lacks usable ones.
+    /// The request that rolls out the newest secret versions, if the good release lacks them.
     pub fn rotation_request(
         &self,
         fleet: &FleetRecord,

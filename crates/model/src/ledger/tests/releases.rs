@@ -293,6 +293,20 @@ fn a_rotation_that_was_aborted_is_left_out_until_the_secret_is_set_again() {
 }
 
 #[test]
+fn a_restart_tries_secret_versions_again_that_were_rolled_back() {
+    let mut world = serving();
+    rotate(&mut world, "not yet valid");
+    restart(&mut world, &[]);
+    assert!(world.reconcile() && world.work());
+    roll_back(&mut world);
+    assert_eq!(running(&world), "web:1+1 LOG=info db=1");
+    restart(&mut world, &[]);
+    world.settle();
+    assert_eq!(running(&world), "web:1+2 LOG=info db=2");
+    assert!(stored(&world).releases.blocked.is_empty());
+}
+
+#[test]
 fn manual_rollbacks_restore_version_and_plain_settings_but_keep_the_running_secrets() {
     let mut world = serving();
     hold(&mut world, "LOG=warn DB=@db");
