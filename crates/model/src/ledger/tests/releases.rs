@@ -567,7 +567,7 @@ fn an_azure_fleet_without_the_daemon_takes_references_and_what_fits_its_user_dat
             azure: serde_json::from_value(azure).expect("settings"),
             ..spec(1, env)
         };
-        let intent = crate::ledger::SettingsIntent::Declared;
+        let intent = SettingsIntent::Declared;
         let request = fleet.settings_request(world.version(1), intent, "ann");
         let chosen = world.ledger.choose_settings(&fleet, &request);
         chosen.map_err(|problem| problem.cause)
@@ -584,7 +584,7 @@ fn an_azure_fleet_without_the_daemon_takes_references_and_what_fits_its_user_dat
     let url = "https://shop.vault.azure.net/secrets/db/0a1b";
     let mut mirrored = secret("web-prod", "mirrored");
     if let Command::StoreSecret(store) = &mut mirrored {
-        store.origin = Some(crate::ledger::VaultOrigin {
+        store.origin = Some(VaultOrigin {
             vault: "shop.vault.azure.net".to_owned(),
             expires_at: None,
             reference: Some(url.to_owned()),
