@@ -11,9 +11,14 @@ use oast_tests::farm::Farm;
 const COMPRESSED: &[u8] = b"OASTCHK1\x01";
 const HEADER: usize = 16;
 
-/// Fails if the text is in a file of the farm: its state, snapshots, store, disks and logs.
-pub fn search(farm: &Farm, secret: &str) -> Result<()> {
-    let backup = farm.folder().join("searched.oast").display().to_string();
+/// The files in which an instance keeps what its services print.
+pub const INSTANCE_LOGS: &[&str] = &["*.journal", "syslog"];
+
+/// Fails if the text is in a file of the farm: its state, snapshots, store, disks and logs. Files
+/// whose names match `except` are left out.
+pub fn search(farm: &Farm, secret: &str, except: &[&str]) -> Result<()> {
+    let folder = tempfile::tempdir_in(farm.folder())?;
+    let backup = folder.path().join("searched.oast").display().to_string();
     farm.cli()
         .good(&["operator", "snapshot", "save", &backup])?;
     let mut grep = Command::new("grep");
@@ -24,6 +29,7 @@ pub fn search(farm: &Farm, secret: &str) -> Result<()> {
         "--devices=skip",
     ]);
     let found = grep
+        .args(except.iter().map(|name| format!("--exclude={name}")))
         .arg(secret)
         .arg(farm.folder())
         .env("LC_ALL", "C")

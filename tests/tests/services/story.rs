@@ -8,6 +8,7 @@ use oast_tests::api::{Api, call};
 use oast_tests::http;
 use oast_tests::traffic::Traffic;
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 use super::shop::{FLEETS, PRODUCTION, QUEUE, STAGING, Shop, expect};
 use super::{diagnosis, residue};
@@ -31,6 +32,7 @@ pub async fn play(shop: &Shop<'_>) -> Result<()> {
         changed_setting,
         mistakes,
         rotated_password,
+        no_stored_secret,
         diagnosis::play,
         crash_at_start,
         intermittent_errors,
@@ -40,7 +42,12 @@ pub async fn play(shop: &Shop<'_>) -> Result<()> {
         scale_out,
         rollback
     );
-    residue::search(shop.farm, SECRET_MARK)
+    // The diagnosis made two services print their password, which their own logs keep.
+    residue::search(shop.farm, SECRET_MARK, residue::INSTANCE_LOGS)
+}
+
+async fn no_stored_secret(shop: &Shop<'_>) -> Result<()> {
+    block_in_place(|| residue::search(shop.farm, SECRET_MARK, &[]))
 }
 
 async fn first_deployment(shop: &Shop<'_>) -> Result<()> {
@@ -255,7 +262,7 @@ async fn request_pages(api: Api) -> Result<()> {
             // An instance that is being replaced does not answer.
             let ask = || (0..5).try_for_each(|_| http::get(&instance.direct, "/").map(drop));
             // On the simulated Azure, this runtime also carries the requests.
-            let _ = tokio::task::block_in_place(ask);
+            let _ = block_in_place(ask);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }

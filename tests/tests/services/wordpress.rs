@@ -125,6 +125,6 @@ async fn wordpress_runs_in_two_fleets_with_their_own_settings() -> Result<()> {
         ensure!(feed.status == 200, "{feed:?}");
         expect(&feed.body, &[&format!("The {name} blog"), "Hello world!"])?;
     }
-    residue::search(&farm, PASSWORD)?;
+    residue::search(&farm, PASSWORD, &[])?;
     farm.finish().await
 }
