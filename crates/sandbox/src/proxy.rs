@@ -314,7 +314,11 @@ impl ProxyState {
         };
         self.requests.fetch_add(1, Ordering::Relaxed);
         let mut slot = last.lock().await;
-        let mut reusable = slot.take().filter(|last| last.destination == destination);
+        // Some company proxies close after every response without saying so, which would break the
+        // next request if it is sent before the close arrives.
+        let mut reusable = slot
+            .take()
+            .filter(|last| last.destination == destination && last.proxy.is_none());
         if let Some(last) = &mut reusable
             && !last.connection.is_reusable().await
         {
