@@ -229,6 +229,12 @@ pub fn bake_facts(
         external.insert("arch".to_owned(), image.arch.as_str().into());
         dependencies.push(ResourceDescriptor::new("pipeline", "blake3", revision));
     }
+    for (reference, digest) in &task.pins {
+        let digits = digest.trim_start_matches("sha256:");
+        let mut pinned = ResourceDescriptor::new("registry image", "sha256", digits);
+        pinned.uri = format!("oci://{reference}");
+        dependencies.push(pinned);
+    }
     let internal = [
         ("team", json!(run.team.as_str())),
         ("worker", json!(worker.as_str())),

@@ -22,6 +22,7 @@ mod installer;
 pub mod key;
 pub mod leaks;
 pub mod lookup;
+pub mod registry;
 mod reuse;
 pub mod sbom;
 pub mod steps;

@@ -12,6 +12,7 @@ use oast_model::task::{WorkOrder, WorkOutput};
 
 use crate::bake::cloud::CloudBaker;
 use crate::bake::engine::DiskEngine;
+use crate::bake::registry::RegistryBases;
 use crate::bake::{BakeContext, BakeRequest};
 use crate::batch::{AssignedBatch, BatchExecutor};
 use crate::command::CommandExecutor;
@@ -77,6 +78,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 image,
                 images,
                 no_cache,
+                pins,
                 limited,
                 publish,
             } => {
@@ -88,6 +90,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                     image,
                     images,
                     no_cache,
+                    registry: RegistryBases::pinned(pins),
                     limited,
                     publish,
                 };

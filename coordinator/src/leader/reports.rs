@@ -103,6 +103,7 @@ impl DecodedReport {
                 WorkOutput::Source(source) => source.pipeline.since(),
                 _ => 1,
             },
+            TaskReport::ImagesResolved(_) => Feature::RegistryImages.cluster_version(),
             TaskReport::Finished(AttemptOutcome::Outdated { missing }) => {
                 let handover = Feature::SourceHandover.cluster_version();
                 missing.cluster_version().max(handover)

@@ -34,7 +34,9 @@ impl TaskReport {
         match self {
             TaskReport::StepFinished { layer, .. } => vec![ArtifactRef::Layer(layer.manifest)],
             TaskReport::Finished(AttemptOutcome::Succeeded(output)) => output.artifacts(),
-            TaskReport::StepStarted { .. } | TaskReport::Finished(_) => Vec::new(),
+            TaskReport::StepStarted { .. }
+            | TaskReport::ImagesResolved(_)
+            | TaskReport::Finished(_) => Vec::new(),
         }
     }
 }

@@ -12,6 +12,7 @@
 pub mod diagnostic;
 mod explain;
 pub mod expression;
+pub mod image_reference;
 pub mod node;
 pub mod print;
 pub mod reader;

@@ -229,6 +229,8 @@ features! {
         AppServices = "app-services",
         /// A local fleet has outbound connections and a memory limit.
         LocalOptions = "local-options",
+        /// A bake starts from images in container registries, and records their digests.
+        RegistryImages = "registry-images",
         /// Fleets run hooks, jobs and manual commands in temporary instances.
         FleetCommands = "fleet-commands",
     }

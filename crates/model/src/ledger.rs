@@ -33,6 +33,7 @@ mod fleet_secrets;
 mod history;
 mod hook;
 mod image;
+mod image_pins;
 mod index;
 mod input_version;
 mod instance_access;

@@ -27,6 +27,7 @@ pub mod budget;
 pub mod class;
 pub mod cleanup;
 pub mod codec;
+pub mod container;
 pub mod document;
 pub mod excerpt;
 pub mod feature;

@@ -16,7 +16,7 @@ use crate::feature::FeatureSet;
 use crate::fleet::{GateReading, VersionRef};
 use crate::ids::{LeaseToken, RolloutId, RunId, TaskId};
 use crate::names::{ChannelName, FleetName, InstanceName, SecretName, TeamName, WorkerName};
-use crate::pipeline::{BakeSpec, Pipeline, SecretRef, StartConditions};
+use crate::pipeline::{BakeSpec, ImagePins, Pipeline, SecretRef, StartConditions};
 use crate::reason::EndReason;
 use crate::release::{ReleaseRef, SettingsRevision};
 use crate::shared::SharedValue;
@@ -297,6 +297,9 @@ pub struct Task {
     /// Features that its Repository or an earlier attempt needs, besides those of the task's inputs.
     #[serde(default, skip_serializing_if = "FeatureSet::is_empty")]
     pub needs: FeatureSet,
+    /// The digests of a bake's registry images.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pins: ImagePins,
 }
 
 impl Task {
@@ -419,6 +422,9 @@ pub enum TaskReport {
     },
     /// The attempt has ended.
     Finished(AttemptOutcome),
+    /// A bake has resolved the tags of its registry images. Since
+    /// [`crate::feature::Feature::RegistryImages`].
+    ImagesResolved(ImagePins),
 }
 
 /// How an attempt ended.

@@ -470,9 +470,7 @@ fn bake() -> impl Strategy<Value = BakeSpec> {
                         packages.into_iter().collect()
                     }
                     // What is made already is made of no packages.
-                    BaseImage::Image { .. } | BaseImage::File(_) | BaseImage::Azure(_) => {
-                        Vec::new()
-                    }
+                    _ => Vec::new(),
                 },
                 from: match &packer {
                     Some((_, true)) => BaseImage::Template,
@@ -484,6 +482,7 @@ fn bake() -> impl Strategy<Value = BakeSpec> {
                 packer: packer.map(|(packer, _)| Box::new(packer)),
                 machine: None,
                 azure: Default::default(),
+                registries: Default::default(),
             },
         )
         .prop_map(as_its_engine_can)

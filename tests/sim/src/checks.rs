@@ -81,6 +81,7 @@ pub fn detail(request: &CommandRequest, applied: &AppliedCommand) -> String {
         Command::Report { token, report } => match &**report {
             TaskReport::StepStarted { step } => format!("{token} begins step {step}"),
             TaskReport::StepFinished { step, .. } => format!("{token} has done step {step}"),
+            TaskReport::ImagesResolved(pins) => format!("{token} pins {} images", pins.len()),
             TaskReport::Finished(outcome) => {
                 let text = format!("{outcome:?}");
                 let word = text.split(['(', ' ']).next().unwrap_or_default();

@@ -348,6 +348,7 @@ impl Recipe {
                 packer: None,
                 machine: None,
                 azure: Default::default(),
+                registries: Default::default(),
             },
             test: match self.test {
                 true => vec![TestSpec::Boot(BootTest {

@@ -17,6 +17,7 @@ use oast_model::task::NamedImage;
 use super::app::GuestDaemon;
 use super::key::{KeyInputs, KeyScope};
 use super::lookup::LayerLookup;
+use super::registry::RegistryBases;
 use super::reuse::InFlightLayers;
 use super::steps::run::StepLabel;
 use crate::runner::{AttemptError, TaskAttempt};
@@ -59,6 +60,8 @@ pub struct BakeRequest {
     pub images: Vec<NamedImage>,
     /// Runs every unfinished step without the cache.
     pub no_cache: bool,
+    /// The registry images that the recipe names.
+    pub registry: RegistryBases,
     /// Secrets that only some branches get, with the branch of this bake.
     pub limited: BTreeMap<SecretName, String>,
     /// Where the image will be published.

@@ -72,6 +72,7 @@ pub async fn the_sandbox_backend_passes_the_bake_conformance_suite(bench: &Bench
         image: "web".to_owned(),
         images: Vec::new(),
         no_cache: false,
+        registry: Default::default(),
         limited: BTreeMap::new(),
         publish: Default::default(),
     };

@@ -186,6 +186,7 @@ impl Farm {
             image: "web".to_owned(),
             images: Vec::new(),
             no_cache: false,
+            pins: Default::default(),
             limited: BTreeMap::new(),
             publish: Default::default(),
         })

@@ -570,6 +570,7 @@ impl CheckRun<'_> {
             images: Vec::new(),
             // This also puts the number into the names of the snapshots.
             no_cache: true,
+            registry: Default::default(),
             limited: BTreeMap::new(),
             publish: Default::default(),
         };

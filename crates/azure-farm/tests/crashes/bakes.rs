@@ -102,6 +102,7 @@ pub fn request(stage: &Stage, os: OsFamily, last: &str) -> BakeRequest {
             steps,
             packer: None,
             azure: Default::default(),
+            registries: Default::default(),
             machine: Some(BakeMachine {
                 sizes: Vec::new(),
                 spot: false,
@@ -113,6 +114,7 @@ pub fn request(stage: &Stage, os: OsFamily, last: &str) -> BakeRequest {
         image: if os == OsFamily::Linux { "web" } else { "iis" }.to_owned(),
         images: Vec::new(),
         no_cache: false,
+        registry: Default::default(),
         limited: BTreeMap::new(),
         publish: Default::default(),
     }

@@ -4,6 +4,7 @@
 //! read and again after input substitution, because an input can make a valid string invalid.
 
 use crate::document::DiagnosticCode;
+use crate::document::image_reference::ImageReference;
 use crate::document::yaml::is_odd_blank;
 
 /// The maximum length of a path.
@@ -29,6 +30,8 @@ pub enum TextRule {
     Web,
     /// The URL of a package archive, which can also be `file:`.
     Archive,
+    /// The name of a container image.
+    Image,
     /// The path of a request.
     Request,
     /// The host of a request, optionally with a port.
@@ -54,7 +57,7 @@ impl TextRule {
     pub const fn code(self) -> DiagnosticCode {
         match self {
             Self::Source | Self::Target | Self::Request => DiagnosticCode::Path,
-            Self::Web | Self::Archive | Self::Host => DiagnosticCode::Address,
+            Self::Web | Self::Archive | Self::Image | Self::Host => DiagnosticCode::Address,
             Self::Package
             | Self::SourceLine
             | Self::Header
@@ -79,6 +82,7 @@ impl TextRule {
             Self::SourceLine => source_line(text),
             Self::Web => address(text, &["http://", "https://"]),
             Self::Archive => address(text, &["http://", "https://", "file:///"]),
+            Self::Image => text.parse::<ImageReference>().map(drop),
             Self::Request => request(text),
             Self::Host => request_host(text),
             Self::Header if text.contains(char::is_control) => {

@@ -113,6 +113,7 @@ impl Ledger {
                     image: pipeline.publish.image.to_string(),
                     images: self.images_of_bake(run, &pipeline.bake, task),
                     no_cache: run.no_cache,
+                    pins: task.pins.clone(),
                     limited: self.limited_secrets(run, &pipeline.bake),
                     publish: crate::azure::PublishTargets {
                         regions: pipeline.publish.regions.clone(),

@@ -117,6 +117,7 @@ pub(super) fn begin_batch(
         steps: Vec::new(),
         reason: None,
         needs,
+        pins: Default::default(),
     };
     lease::add_task(ledger, record);
     Ok(CommandReply::Task(task))

@@ -132,6 +132,11 @@ fn base(bake: &BakeSpec, trust: &TrustScope) -> StepPrefix {
         BaseImage::Azure(image) => (hash(image), false),
         // Two channels may point to the same version.
         BaseImage::Image { image, .. } => (hash(image), true),
+        // The image may be private, and several tags may name it.
+        BaseImage::Registry(image) => {
+            let repository = image.parse().ok().map(|name| (name.host, name.repository));
+            (hash(&repository), true)
+        }
         BaseImage::Template => (hash(&bake.from), true),
     };
     StepPrefix {

@@ -553,6 +553,7 @@ fn advance(
         steps: Vec::new(),
         reason: None,
         needs: FeatureSet::from_iter([Feature::FleetCommands]),
+        pins: Default::default(),
     };
     lease::add_task(ledger, task);
 }

@@ -254,6 +254,7 @@ pub(super) fn report(
             };
             step_finished(ledger, cx, &lease, step, phase)
         }
+        TaskReport::ImagesResolved(pins) => super::image_pins::record(ledger, lease.task, pins),
         TaskReport::Finished(outcome) => {
             finished(ledger, cx, token, lease.task, outcome);
             Ok(CommandReply::Done)

@@ -10,7 +10,7 @@ use super::{ApplyContext, CommandRejection, CommandReply, Ledger, RunRecord, Sub
 use crate::bake::BakedImage;
 use crate::digest::Digest;
 use crate::ids::RunId;
-use crate::pipeline::Pipeline;
+use crate::pipeline::{ImagePins, Pipeline};
 use crate::principal::{AccessVerb, Principal};
 use crate::shared::SharedValue;
 use crate::task::{EndStatus, StepPhase, StepRecord, TaskKind};
@@ -46,6 +46,9 @@ pub struct RetrySource {
     /// The commit's author.
     #[serde(default)]
     pub author: Option<String>,
+    /// The digests of the registry images on which the reused steps were built.
+    #[serde(default, skip_serializing_if = "ImagePins::is_empty")]
+    pub pins: ImagePins,
 }
 
 /// Why a run cannot be retried.
@@ -120,6 +123,10 @@ impl RetryRun {
             pipeline,
             subject: old.subject.clone(),
             author: old.author.clone(),
+            pins: bake
+                .filter(|_| !steps.is_empty())
+                .map(|task| task.pins.clone())
+                .unwrap_or_default(),
         });
         Ok(RetryRun {
             run,
@@ -188,7 +195,8 @@ pub(super) fn retry(
             return Err(CommandRejection::WrongState(problems.remove(0)));
         }
     }
-    Ok(CommandReply::Run(run::start_retry(
-        ledger, cx, &who.name, retry,
-    )))
+    let pins = retry.source.as_ref().map(|source| source.pins.clone());
+    let id = run::start_retry(ledger, cx, &who.name, retry);
+    super::image_pins::inherit(ledger, id, pins.unwrap_or_default());
+    Ok(CommandReply::Run(id))
 }

@@ -138,6 +138,7 @@ fn pipeline() -> Pipeline {
             packer: None,
             machine: None,
             azure: Default::default(),
+            registries: Default::default(),
         },
         test: Vec::new(),
         publish: PublishSpec {

@@ -122,6 +122,7 @@ pub(super) fn begin(ledger: &mut Ledger, cx: &ApplyContext, version: &VersionRef
         steps: Vec::new(),
         reason: None,
         needs: FeatureSet::from_iter([Feature::VersionExpiry]),
+        pins: Default::default(),
     };
     lease::add_task(ledger, task);
 }

@@ -215,7 +215,8 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         }
         return;
     }
-    if let BaseImage::Distribution { .. } | BaseImage::File(_) = bake.from {
+    if let BaseImage::Distribution { .. } | BaseImage::File(_) | BaseImage::Registry(_) = bake.from
+    {
         let message = format!("the engine `azure-vm` cannot begin with {}", bake.from);
         let hint = "begin with an image that Azure has: `from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);

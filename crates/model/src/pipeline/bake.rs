@@ -84,6 +84,11 @@ pub struct BakeSpec {
     #[key(default, omit)]
     #[since(Feature::AzureOptions)]
     pub azure: Box<AzureBakeOptions>,
+    /// Logins for container registries, by host, such as `docker.io` or `ghcr.io`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[key(TableOf("`registries`", RegistryLogin::FORMAT, check_registry_host))]
+    #[since(Feature::RegistryImages)]
+    pub registries: BTreeMap<String, RegistryLogin>,
 }
 
 impl BakeSpec {

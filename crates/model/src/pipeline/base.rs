@@ -52,6 +52,9 @@ pub enum BaseImage {
     Azure(AzureImage),
     /// The source of the Packer template. The source task replaces this variant.
     Template,
+    /// An image in a container registry.
+    #[since(Feature::RegistryImages)]
+    Registry(RegistryImage),
 }
 
 impl BaseImage {
@@ -80,6 +83,7 @@ impl fmt::Display for BaseImage {
             } => write!(f, "{}-{release}", distribution.as_str()),
             Self::Image { image, channel } => write!(f, "{image}@{channel}"),
             Self::Template => f.write_str("of the Packer template"),
+            Self::Registry(image) => write!(f, "registry {image}"),
             Self::Azure(azure) => write!(f, "azure {}", azure.image),
             Self::File(file) => match &file.place {
                 FilePlace::Path(path) => write!(f, "{} {path}", file.format.as_str()),
@@ -187,6 +191,11 @@ enum BaseSource {
     /// Tar archive of an OCI image layout, or the output of `docker save`.
     #[key(FileLocationKeys::FORMAT)]
     Oci(FilePlace),
+    /// Image in a container registry, such as `node:22` or `registry.example.com/shop/web:1.4`. Its
+    /// tag is resolved once per run.
+    #[key(RegistryImageFormat)]
+    #[since(Feature::RegistryImages)]
+    Registry(RegistryImage),
     /// Raw, VHD or qcow2 disk, optionally compressed. Its partitions and boot chain are kept.
     #[key(FileLocationKeys::FORMAT)]
     Disk(FilePlace),
@@ -204,6 +213,7 @@ impl BaseKeys {
         let (source, channel) = match base.clone() {
             BaseImage::Distribution { .. } | BaseImage::Template => return None,
             BaseImage::Image { image, channel } => (BaseSource::Image(image), Some(channel)),
+            BaseImage::Registry(image) => (BaseSource::Registry(image), None),
             BaseImage::Azure(image) => (BaseSource::Azure(image), None),
             BaseImage::File(file) => match (file.place, file.format) {
                 (FilePlace::Packer(build), _) => (BaseSource::Packer(build), None),
@@ -227,6 +237,7 @@ impl BaseKeys {
             BaseSource::Disk(place) => file(FileFormat::Disk, place),
             BaseSource::Packer(build) => file(FileFormat::Disk, FilePlace::Packer(build)),
             BaseSource::Installer(setup) => file(FileFormat::Disk, FilePlace::Installer(setup)),
+            BaseSource::Registry(image) => Some(BaseImage::Registry(image)),
             BaseSource::Azure(image) => Some(BaseImage::Azure(image)),
         }
     }
@@ -244,7 +255,7 @@ fn check_channel(
             let hint = "add `channel: ...`, such as `channel: stable`";
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
-        (Some("rootfs" | "oci" | "disk"), Some(_)) => {
+        (Some("rootfs" | "oci" | "disk" | "registry"), Some(_)) => {
             let message = "`channel` is for an `image`";
             reader.error(DiagnosticCode::Contradiction, node.place, message);
         }

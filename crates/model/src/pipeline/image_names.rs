@@ -18,6 +18,7 @@ impl Pipeline {
             BaseImage::Distribution { .. }
             | BaseImage::File(_)
             | BaseImage::Azure(_)
+            | BaseImage::Registry(_)
             | BaseImage::Template => None,
         };
         let steps = self.bake.steps.iter_mut();

@@ -23,7 +23,7 @@ use crate::digest::Digest;
 use crate::feature::Feature;
 use crate::fleet::DeployImage;
 use crate::names::{ImageName, RegionName, SecretName, TeamName};
-use crate::pipeline::{BakeSpec, BootTest, RolloutGate, TestSpec};
+use crate::pipeline::{BakeSpec, BootTest, ImagePins, RolloutGate, TestSpec};
 use crate::release::ReleaseSettings;
 use crate::resource;
 use crate::units::TimeSpan;
@@ -332,6 +332,9 @@ pub enum WorkOrder {
         /// Where the image will be published.
         #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
         publish: crate::azure::PublishTargets,
+        /// The digests of the registry images that earlier attempts resolved.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        pins: ImagePins,
     },
     /// Test the image.
     Test {
@@ -421,7 +424,8 @@ impl WorkOrder {
             },
             WorkOrder::Bake { bake, .. } => {
                 let secrets = bake.steps.iter().flat_map(|step| step.action.secrets());
-                secrets.map(|secret| secret.name.clone()).collect()
+                let names = secrets.map(|secret| secret.name.clone());
+                names.chain(bake.registry_secrets()).collect()
             }
             WorkOrder::Test { .. }
             | WorkOrder::Publish { .. }

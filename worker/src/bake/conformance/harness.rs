@@ -218,6 +218,7 @@ where
                 }
                 // The runner sends this one.
                 TaskReport::Finished(_) => {}
+                TaskReport::ImagesResolved(_) => {}
             }
         }
         bake

@@ -125,6 +125,7 @@ fn request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
             packer: None,
             machine: None,
             azure: Box::default(),
+            registries: Default::default(),
         },
         tree: Digest::of(b""),
         trust: TrustScope::Upload(attempt.cache_owner.clone()),
@@ -132,6 +133,7 @@ fn request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
         image: String::new(),
         images: Vec::new(),
         no_cache: true,
+        registry: Default::default(),
         limited: BTreeMap::new(),
         publish: PublishTargets::default(),
     }

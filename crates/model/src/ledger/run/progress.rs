@@ -128,6 +128,7 @@ fn add_task(
         steps,
         reason: None,
         needs,
+        pins: Default::default(),
     };
     lease::add_task(ledger, record);
     task

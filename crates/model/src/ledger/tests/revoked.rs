@@ -345,6 +345,7 @@ fn an_image_with_a_revoked_layer_is_not_published_and_a_retry_makes_it_again() {
             trace: None,
         },
         source: Some(RetrySource {
+            pins: Default::default(),
             tree: Digest::of(b"tree"),
             pipeline: SharedValue::new(text_pipeline(STEPS)),
             subject: None,

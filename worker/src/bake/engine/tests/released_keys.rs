@@ -132,6 +132,7 @@ async fn keys(base: &str, steps: &str) -> String {
         image: "web".to_owned(),
         images: vec![golden_image(&store)],
         no_cache: false,
+        registry: Default::default(),
         limited: BTreeMap::from([("registry".parse().unwrap(), "main".to_owned())]),
         publish: Default::default(),
     };
