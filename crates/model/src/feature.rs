@@ -233,5 +233,7 @@ features! {
         RegistryImages = "registry-images",
         /// Fleets run hooks, jobs and manual commands in temporary instances.
         FleetCommands = "fleet-commands",
+        /// A bake has stages, whose steps run beside those of the image.
+        BuildStages = "build-stages",
     }
 }

@@ -481,6 +481,8 @@ fn bake() -> impl Strategy<Value = BakeSpec> {
                 steps,
                 packer: packer.map(|(packer, _)| Box::new(packer)),
                 machine: None,
+                stages: Vec::new(),
+                scope: None,
                 azure: Default::default(),
                 registries: Default::default(),
             },

@@ -347,6 +347,8 @@ impl Recipe {
                 steps: (0..self.steps).map(step).collect(),
                 packer: None,
                 machine: None,
+                stages: Vec::new(),
+                scope: None,
                 azure: Default::default(),
                 registries: Default::default(),
             },

@@ -103,6 +103,8 @@ pub fn request(stage: &Stage, os: OsFamily, last: &str) -> BakeRequest {
             packer: None,
             azure: Default::default(),
             registries: Default::default(),
+            stages: Vec::new(),
+            scope: None,
             machine: Some(BakeMachine {
                 sizes: Vec::new(),
                 spot: false,

@@ -22,7 +22,7 @@ use crate::task::{NamedImage, StepPhase, Task, TaskKind, TaskOwner};
 /// The image that each step of a bake reads, the base first.
 fn step_images(bake: &BakeSpec) -> impl Iterator<Item = Option<(&ImageName, &ChannelName)>> {
     let copied = bake.steps.iter().map(|step| step.action.copied_image());
-    std::iter::once(bake.base_image()).chain(copied)
+    std::iter::once(bake.from.image()).chain(copied)
 }
 
 /// Binds the unfinished steps of a bake that is being leased to the versions that they will read.

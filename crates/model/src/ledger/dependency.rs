@@ -464,7 +464,7 @@ fn copies(run: &Run, image: &ImageName) -> bool {
     let steps = run
         .pipeline
         .iter()
-        .flat_map(|pipeline| &pipeline.bake.steps);
+        .flat_map(|pipeline| pipeline.bake.all_steps());
     let mut sources = steps.filter_map(|step| match &step.action {
         StepAction::Copy(copy) => Some(&copy.source),
         _ => None,

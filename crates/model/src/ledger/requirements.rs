@@ -126,7 +126,7 @@ impl Ledger {
         let mut steps = self
             .pipeline_of(task)
             .into_iter()
-            .flat_map(|pipeline| &pipeline.bake.steps);
+            .flat_map(|pipeline| pipeline.bake.all_steps());
         steps.any(|step| !step.action.secrets().is_empty()) && self.is_strict(*run)
     }
 

@@ -222,7 +222,7 @@ impl Ledger {
         let RunOrigin::Git { branch, .. } = &run.origin else {
             return BTreeMap::new();
         };
-        let used = bake.steps.iter().flat_map(|step| step.action.secrets());
+        let used = bake.all_steps().flat_map(|step| step.action.secrets());
         let limited = used.filter_map(|used| {
             let record = self.secrets.get(&(run.team.clone(), used.name.clone()))?;
             let scope = match record.pipelines.is_empty() {

@@ -137,6 +137,8 @@ fn pipeline() -> Pipeline {
             steps: Vec::new(),
             packer: None,
             machine: None,
+            stages: Vec::new(),
+            scope: None,
             azure: Default::default(),
             registries: Default::default(),
         },

@@ -230,7 +230,7 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         BaseImage::Azure(image) => image.os,
         _ => OsFamily::Linux,
     };
-    for (step, number) in bake.steps.iter().zip(1..) {
+    for (step, number) in bake.steps.iter().zip(bake.own_chain().first + 1..) {
         if let Some((what, hint)) = unsupported_in_vm(&step.action, os) {
             let message = format!("step {number} ({}): {what}", step.title());
             reader.error_hint(

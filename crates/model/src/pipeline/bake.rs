@@ -26,9 +26,11 @@ const DISK_UNIT: u64 = 1 << 20;
 #[keys(
     what = "`bake`",
     schema = "Bake",
-    order = "from packer engine machine azure",
+    order = "stages from packer engine machine azure",
     extend = json!({ "minProperties": 1 }),
     check = check_base_packages(from, packages),
+    check = check_image_base(from),
+    check = check_stage_names(stages, steps),
     check = check_engine,
     check = check_layers,
     hint("base image", "the key is `from`"),
@@ -63,7 +65,7 @@ pub struct BakeSpec {
     #[serde(default)]
     #[key(default = DiskSpec { size: None, boot: BOOT_CHAIN })]
     pub disk: DiskSpec,
-    /// Environment variables for all steps. Do not put secrets here.
+    /// Environment variables for the image's steps. Do not put secrets here.
     #[serde(default)]
     #[key(ENVIRONMENT)]
     pub env: BTreeMap<String, String>,
@@ -89,26 +91,28 @@ pub struct BakeSpec {
     #[key(TableOf("`registries`", RegistryLogin::FORMAT, check_registry_host))]
     #[since(Feature::RegistryImages)]
     pub registries: BTreeMap<String, RegistryLogin>,
+    /// Build stages by name. Each has its own base and steps, and no kernel or disk. Only what the
+    /// image's steps copy from a stage reaches the image.
+    ///
+    /// A stage needs only stages before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(StagesFormat)]
+    #[since(Feature::BuildStages)]
+    pub stages: Vec<BuildStage>,
+    /// Set if this is the recipe of one stage, which [`BakeSpec::of_stage`] derives.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(skip)]
+    #[since(Feature::BuildStages)]
+    pub scope: Option<Box<StageScope>>,
 }
 
 impl BakeSpec {
-    /// Returns the images and channels that the base and the steps use.
+    /// Returns the images and channels that the bases and the steps use, also those of stages.
     pub fn images(&self) -> std::collections::BTreeSet<(&ImageName, &ChannelName)> {
-        let copied = self.steps.iter();
+        let copied = self.all_steps();
         let copied = copied.filter_map(|step| step.action.copied_image());
-        self.base_image().into_iter().chain(copied).collect()
-    }
-
-    /// The image that the bake starts from, or whose tools build its base.
-    pub fn base_image(&self) -> Option<(&ImageName, &ChannelName)> {
-        match &self.from {
-            BaseImage::Image { image, channel }
-            | BaseImage::File(BaseFile {
-                place: FilePlace::Packer(PackerBuild { image, channel, .. }),
-                ..
-            }) => Some((image, channel)),
-            _ => None,
-        }
+        let bases = self.bases().filter_map(BaseImage::image);
+        bases.chain(copied).collect()
     }
 }
 
@@ -125,7 +129,7 @@ impl StepAction {
     }
 }
 
-fn check_base_packages(
+pub(super) fn check_base_packages(
     reader: &mut DocumentReader,
     node: &YamlNode,
     from: &BaseImage,
@@ -144,13 +148,8 @@ fn check_base_packages(
 
 /// Rejects more layers than an image can have. Only a worker knows the layers of a parent image.
 fn check_layers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpec) {
-    // A distribution has one layer for its packages and one for the output of their scripts.
-    let base = match bake.from {
-        BaseImage::Distribution { .. } => 2,
-        _ => 1,
-    };
     if bake.engine == BakeEngine::Disk
-        && let Some(why) = too_many_layers(base, &bake.steps)
+        && let Some(why) = too_many_layers(bake.from.fewest_layers(), &bake.steps)
     {
         let hint = "join commands that belong together into one step";
         reader.error_hint(

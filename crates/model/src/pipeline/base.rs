@@ -16,6 +16,9 @@ pub const RELEASES: [(BaseDistribution, &str, &str); 4] = [
     (BaseDistribution::Ubuntu, "24.04", "noble"),
 ];
 
+/// The name of the empty base.
+const SCRATCH: &str = "scratch";
+
 /// A distribution from whose packages a base is built, by its ID in `os-release`.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, FileKeyword,
@@ -55,9 +58,44 @@ pub enum BaseImage {
     /// An image in a container registry.
     #[since(Feature::RegistryImages)]
     Registry(RegistryImage),
+    /// Another stage of the bake, with its environment, working directory and user.
+    #[since(Feature::BuildStages)]
+    Stage(StageName),
+    /// An empty root file system.
+    #[since(Feature::BuildStages)]
+    Scratch,
 }
 
 impl BaseImage {
+    /// The image that this base is, or whose tools build it.
+    pub fn image(&self) -> Option<(&ImageName, &ChannelName)> {
+        match self {
+            Self::Image { image, channel }
+            | Self::File(BaseFile {
+                place: FilePlace::Packer(PackerBuild { image, channel, .. }),
+                ..
+            }) => Some((image, channel)),
+            _ => None,
+        }
+    }
+
+    /// The stage that this base is.
+    pub const fn stage(&self) -> Option<&StageName> {
+        match self {
+            Self::Stage(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// The number of its layers. Only a worker knows whether an image or a stage has more.
+    pub const fn fewest_layers(&self) -> usize {
+        match self {
+            // One layer has the packages, and one the output of their scripts.
+            Self::Distribution { .. } => 2,
+            _ => 1,
+        }
+    }
+
     /// Returns the suite of a distribution base, such as `bookworm`.
     pub fn suite(&self) -> Option<&'static str> {
         let Self::Distribution {
@@ -84,6 +122,8 @@ impl fmt::Display for BaseImage {
             Self::Image { image, channel } => write!(f, "{image}@{channel}"),
             Self::Template => f.write_str("of the Packer template"),
             Self::Registry(image) => write!(f, "registry {image}"),
+            Self::Stage(name) => write!(f, "stage {name}"),
+            Self::Scratch => f.write_str(SCRATCH),
             Self::Azure(azure) => write!(f, "azure {}", azure.image),
             Self::File(file) => match &file.place {
                 FilePlace::Path(path) => write!(f, "{} {path}", file.format.as_str()),
@@ -105,6 +145,7 @@ pub(super) struct BaseFormat;
 impl ValueFormat<BaseImage> for BaseFormat {
     fn read(&self, reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImage> {
         match node.scalar() {
+            Some(SCRATCH) => Some(BaseImage::Scratch),
             Some(_) => read_release(reader, node),
             None => BaseKeys::FORMAT.read(reader, node)?.into_base(),
         }
@@ -153,7 +194,7 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
 
 fn release_schema() -> JsonValue {
     let names = release_names();
-    let pattern = format!("^({})$", names.join("|").replace('.', "\\."));
+    let pattern = format!("^({}|{SCRATCH})$", names.join("|").replace('.', "\\."));
     json!({ "type": ["string", "object"], "examples": names, "pattern": pattern })
 }
 
@@ -206,12 +247,19 @@ enum BaseSource {
     Installer(Box<IsoInstallation>),
     /// Azure image. The bake starts a VM from it, or reads its disk with `engine: disk`.
     Azure(AzureImage),
+    /// Another stage, with its `env`, `workdir` and `user`. Only as the base of a stage.
+    #[key(STAGE_NAME)]
+    #[since(Feature::BuildStages)]
+    Stage(StageName),
 }
 
 impl BaseKeys {
     fn of(base: &BaseImage) -> Option<Self> {
         let (source, channel) = match base.clone() {
-            BaseImage::Distribution { .. } | BaseImage::Template => return None,
+            BaseImage::Distribution { .. } | BaseImage::Template | BaseImage::Scratch => {
+                return None;
+            }
+            BaseImage::Stage(name) => (BaseSource::Stage(name), None),
             BaseImage::Image { image, channel } => (BaseSource::Image(image), Some(channel)),
             BaseImage::Registry(image) => (BaseSource::Registry(image), None),
             BaseImage::Azure(image) => (BaseSource::Azure(image), None),
@@ -238,6 +286,7 @@ impl BaseKeys {
             BaseSource::Packer(build) => file(FileFormat::Disk, FilePlace::Packer(build)),
             BaseSource::Installer(setup) => file(FileFormat::Disk, FilePlace::Installer(setup)),
             BaseSource::Registry(image) => Some(BaseImage::Registry(image)),
+            BaseSource::Stage(name) => Some(BaseImage::Stage(name)),
             BaseSource::Azure(image) => Some(BaseImage::Azure(image)),
         }
     }

@@ -18,10 +18,15 @@ pub struct StepEnvironment {
 impl StepEnvironment {
     /// The environment before the first step.
     pub fn initial(bake: &BakeSpec) -> StepEnvironment {
-        StepEnvironment {
+        let mut state = StepEnvironment {
             env: bake.env.clone(),
             ..StepEnvironment::fresh()
+        };
+        if let Some(scope) = &bake.scope {
+            state.workdir = scope.workdir.clone().unwrap_or(state.workdir);
+            state.user.clone_from(&scope.user);
         }
+        state
     }
 
     /// The empty environment, which policy steps use.

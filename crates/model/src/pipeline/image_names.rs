@@ -1,27 +1,30 @@
 //! The places where a pipeline names an image.
 
 use super::{
-    BaseFile, BaseImage, CopyFiles, CopySource, FilePlace, PackerBuild, Pipeline, StepAction,
-    TestSpec,
+    BakeStep, BaseFile, BaseImage, CopyFiles, CopySource, FilePlace, PackerBuild, Pipeline,
+    StepAction, TestSpec,
 };
 use crate::names::ImageName;
 
 impl Pipeline {
     /// The names of the published image and of all images that the bake and the tests use.
     pub(crate) fn image_names_mut(&mut self) -> impl Iterator<Item = &mut ImageName> {
-        let base = match &mut self.bake.from {
+        let mut bases = vec![&mut self.bake.from];
+        let mut steps: Vec<&mut BakeStep> = Vec::new();
+        for stage in &mut self.bake.stages {
+            bases.push(&mut stage.from);
+            steps.extend(&mut stage.steps);
+        }
+        steps.extend(&mut self.bake.steps);
+        let bases = bases.into_iter().filter_map(|from| match from {
             BaseImage::Image { image, .. }
             | BaseImage::File(BaseFile {
                 place: FilePlace::Packer(PackerBuild { image, .. }),
                 ..
             }) => Some(image),
-            BaseImage::Distribution { .. }
-            | BaseImage::File(_)
-            | BaseImage::Azure(_)
-            | BaseImage::Registry(_)
-            | BaseImage::Template => None,
-        };
-        let steps = self.bake.steps.iter_mut();
+            _ => None,
+        });
+        let steps = steps.into_iter();
         let copied = steps.filter_map(|step| match &mut step.action {
             StepAction::Copy(CopyFiles {
                 source: CopySource::Image { image, .. },
@@ -33,7 +36,7 @@ impl Pipeline {
             TestSpec::Scan(scan) => Some(&mut scan.image),
             TestSpec::Static(_) | TestSpec::Boot(_) => None,
         });
-        let inputs = base.into_iter().chain(copied).chain(scanners);
+        let inputs = bases.chain(copied).chain(scanners);
         inputs.chain([&mut self.publish.image])
     }
 }

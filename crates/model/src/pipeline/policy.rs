@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The worker runs each policy step in a fresh state, so the pipeline's `env`, `workdir` and `user`
-//! do not affect it. A policy has no repository and no secrets, so its steps cannot use them.
+//! do not affect it. A policy has no repository and no secrets, so its steps cannot use them. Build
+//! stages get no policy steps: they are not booted, and may have no shell.
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +91,11 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
         let message = format!("a policy has no repository, so there is no {path}");
         let hint = "write the command into the policy, or copy from a `url`";
         reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
+    }
+    if let Some(stage) = step.action.stages().first() {
+        let message = format!("a policy has no stages, so there is no stage `{stage}`");
+        let hint = "copy from a `url` or an `image`";
+        reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     if !step.action.secrets().is_empty() {
         reader.error(

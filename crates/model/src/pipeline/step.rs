@@ -16,7 +16,7 @@ pub use run::*;
 use serde::{Deserialize, Serialize};
 pub use systemd::*;
 
-use super::{AppSpec, is_default, rules};
+use super::{AppSpec, StageName, is_default, rules};
 use crate::document::YamlKey;
 use crate::format::*;
 use crate::names::SecretName;
@@ -241,6 +241,17 @@ impl StepAction {
             Self::Run(run) => &run.secrets,
             Self::Ansible(ansible) => &ansible.secrets,
             _ => &[],
+        }
+    }
+
+    /// Returns the stages whose files the step reads. It waits until they are finished.
+    pub fn stages(&self) -> Vec<&StageName> {
+        match self {
+            Self::Copy(CopyFiles {
+                source: CopySource::Stage { stage },
+                ..
+            }) => vec![stage],
+            _ => Vec::new(),
         }
     }
 

@@ -423,7 +423,7 @@ impl WorkOrder {
                 RunOrigin::Upload { .. } => Vec::new(),
             },
             WorkOrder::Bake { bake, .. } => {
-                let secrets = bake.steps.iter().flat_map(|step| step.action.secrets());
+                let secrets = bake.all_steps().flat_map(|step| step.action.secrets());
                 let names = secrets.map(|secret| secret.name.clone());
                 names.chain(bake.registry_secrets()).collect()
             }

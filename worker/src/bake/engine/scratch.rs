@@ -124,6 +124,8 @@ fn request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
             steps: Vec::new(),
             packer: None,
             machine: None,
+            stages: Vec::new(),
+            scope: None,
             azure: Box::default(),
             registries: Default::default(),
         },
