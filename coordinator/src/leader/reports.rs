@@ -104,6 +104,12 @@ impl DecodedReport {
                 _ => 1,
             },
             TaskReport::ImagesResolved(_) => Feature::RegistryImages.cluster_version(),
+            TaskReport::Finished(AttemptOutcome::Skipped {
+                starts: Some(starts),
+                ..
+            }) if starts.images.iter().any(|(image, _)| image.is_qualified()) => {
+                Feature::SharedImages.cluster_version()
+            }
             TaskReport::Finished(AttemptOutcome::Outdated { missing }) => {
                 let handover = Feature::SourceHandover.cluster_version();
                 missing.cluster_version().max(handover)

@@ -58,6 +58,11 @@ pub enum UnmetRule {
         /// Its Repository, if it has one.
         repository: Option<RepositoryName>,
     },
+    /// It was made from another team's version that did not come from its image's default branch.
+    SharedParent {
+        /// That version.
+        parent: VersionRef,
+    },
     /// It was published before versions recorded their source.
     UnknownSource,
     /// The team has no fleet of the name in `after`.
@@ -131,6 +136,10 @@ impl fmt::Display for UnmetRule {
                 f,
                 "it contains {parent}, which was built from {}; build that image from the repository that published it first, or extend `sources.repositories`",
                 describe(repository.as_ref())
+            ),
+            UnmetRule::SharedParent { parent } => write!(
+                f,
+                "it contains {parent}, which was not built from the default branch of that image's repository; ask its team for a version that was, then build this one again"
             ),
             UnmetRule::UnknownSource => f.write_str(
                 "it was published before versions recorded their source; run its pipeline again",

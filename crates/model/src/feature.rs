@@ -235,5 +235,7 @@ features! {
         FleetCommands = "fleet-commands",
         /// A bake has stages, whose steps run beside those of the image.
         BuildStages = "build-stages",
+        /// A team shares an image with other teams, whose pipelines build on it.
+        SharedImages = "shared-images",
     }
 }

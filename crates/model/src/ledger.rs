@@ -69,6 +69,7 @@ mod scaling;
 mod scan;
 mod secret_values;
 mod secrets;
+mod sharing;
 mod shell;
 mod store;
 mod team_names;
@@ -78,6 +79,7 @@ mod teardown;
 mod tests;
 mod unpublish;
 mod unreleased;
+mod usage;
 mod users;
 mod version;
 
@@ -145,11 +147,13 @@ pub use secret_values::{
     SecretScope, SecretUpkeep, SecretVersionId, StoreSecret, VaultOrigin, VaultStatus,
 };
 pub use secrets::{BRANCHES_MAX, SecretRecord};
+pub use sharing::{AudienceChange, ImageAudience};
 pub use store::StoreIdentity;
 pub use team_names::ScopedKind;
 pub use team_start::{TeamStart, name_with_id};
 pub use unpublish::PendingRemoval;
 pub use unreleased::UnreleasedLease;
+pub use usage::UsageState;
 pub use users::{ProviderAccount, USERS_MAX, UserBinding, UserRecord};
 pub use version::{ForeignPosition, RestoreEra, VERSION, table_name};
 

@@ -280,6 +280,7 @@ const COMMANDS: &[&str] = &[
     "ScaleFleet",
     "StartCommand",
     "CancelCommand",
+    "ShareImage",
 ];
 
 /// The name of a kind of command.

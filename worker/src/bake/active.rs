@@ -166,11 +166,8 @@ impl<'a> ActiveBake<'a> {
             .iter()
             .find(|named| named.version.image == *image && named.channel == *channel);
         let named = found.ok_or_else(|| {
-            let image = image.bare();
-            AttemptError::failed(format!(
-                "{by} names {image}@{channel}, and team {} has published no image {image} in channel {channel}; publish it first",
-                self.attempt.team
-            ))
+            let missing = NamedImage::describe_missing(&self.attempt.team, image, channel);
+            AttemptError::failed(format!("{by} names {missing}"))
         })?;
         if let Some(reason) = &named.revoked {
             return Err(AttemptError::failed(format!(

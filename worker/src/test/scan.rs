@@ -112,11 +112,8 @@ fn scanner_image<'a>(
     let mut all = images.iter();
     let found = all.find(|named| named.version.image == *image && named.channel == *channel);
     let named = found.ok_or_else(|| {
-        let image = image.bare();
-        AttemptError::failed(format!(
-            "the scan names {image}@{channel}, and team {} has published no image {image} in channel {channel}; publish it first",
-            attempt.team
-        ))
+        let missing = NamedImage::describe_missing(&attempt.team, image, channel);
+        AttemptError::failed(format!("the scan names {missing}"))
     })?;
     match &named.revoked {
         None => Ok(named),

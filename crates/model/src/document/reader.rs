@@ -403,6 +403,19 @@ impl DocumentReader {
         self.checked_name(node, what, name)
     }
 
+    /// Like [`Self::scoped_name`], but another team's `TEAM/NAME` is accepted and keeps its team.
+    pub(crate) fn input_name<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
+        let text = self.fixed(node, what)?;
+        let (Some(team), name) = names::scoped::split(text) else {
+            return self.checked_name(node, what, text);
+        };
+        if self.team.as_deref() == Some(team) {
+            return self.checked_name(node, what, name);
+        }
+        self.checked_name(node, "a team's name", team)?;
+        self.checked_name(node, what, name).map(|_| text)
+    }
+
     /// Removes the team from `TEAM/NAME`, and rejects any but the document's own.
     pub(crate) fn without_team<'t>(&mut self, node: &YamlNode, text: &'t str) -> Option<&'t str> {
         let (Some(team), name) = names::scoped::split(text) else {

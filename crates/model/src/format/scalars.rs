@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use super::*;
-use crate::names::NameError;
+use crate::names::{ImageName, NameError};
 use crate::units::{ByteSize, CountOrPercent, TimeSpan};
 
 /// The rule of [`crate::names::check`].
@@ -19,6 +19,7 @@ const SIZE_PATTERN: &str = "^(0|[0-9]+([.][0-9]+)? *(B|bytes?|[KkMmGgTt]i[Bb]?))
 
 pub(crate) const TEAM_NAME: NameFormat = NameFormat("a team's name");
 pub(crate) const IMAGE_NAME: ScopedNameFormat = ScopedNameFormat("an image's name");
+pub(crate) const INPUT_IMAGE: InputImageFormat = InputImageFormat;
 pub(crate) const CHANNEL_NAME: NameFormat = NameFormat("a channel's name");
 pub(crate) const SECRET_NAME: NameFormat = NameFormat("a secret's name");
 pub(crate) const PORT: NumberIn = NumberIn("a port", 1, 65_535);
@@ -114,6 +115,24 @@ impl<T: FromStr<Err = NameError> + AsRef<str>> ValueFormat<T> for ScopedNameForm
     fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
         let description = "A name, or `TEAM/NAME` with the file's team.";
         definitions.scalar("ScopedName", description, matching(SCOPED_NAME_PATTERN))
+    }
+}
+
+/// The name of an image that a pipeline reads. The value includes the team only if that is another.
+pub(crate) struct InputImageFormat;
+
+impl ValueFormat<ImageName> for InputImageFormat {
+    fn read(&self, reader: &mut DocumentReader, node: &YamlNode) -> Option<ImageName> {
+        reader.input_name(node, IMAGE_NAME.0)?.parse().ok()
+    }
+
+    fn print(&self, name: &ImageName) -> JsonValue {
+        name.as_str().into()
+    }
+
+    fn schema(&self, definitions: &mut SchemaDefinitions) -> JsonValue {
+        let description = "An image of the team, or `TEAM/NAME` for one that another team shares.";
+        definitions.scalar("InputImage", description, matching(SCOPED_NAME_PATTERN))
     }
 }
 

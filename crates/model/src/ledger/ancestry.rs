@@ -10,12 +10,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{ImageVersion, Ledger, Run, rollout_control::revoked};
+use super::{ImageVersion, Ledger, Run};
 use crate::bake::{BakedImage, ImageAncestry};
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::{RunId, TaskId};
-use crate::names::{ChannelName, ImageName};
+use crate::names::{ChannelName, ImageName, TeamName};
 use crate::pipeline::{BakeSpec, BaseImage};
 use crate::task::{NamedImage, StepPhase, Task, TaskKind, TaskOwner};
 
@@ -36,7 +36,10 @@ pub(super) fn bind_steps(ledger: &mut Ledger, id: TaskId) {
     let Some((run, pipeline)) = run.and_then(|run| Some((run, run.pipeline.as_ref()?))) else {
         return;
     };
-    let current = |image| Some(ledger.named_images(run, [image]).pop()?.version);
+    let current = |image| {
+        let named = ledger.named_images(run, [image]).pop()?;
+        ledger.key_of_input(&run.team, named.version)
+    };
     let versions = step_images(&pipeline.bake).map(|image| image.and_then(current));
     let versions: Vec<Option<VersionRef>> = versions.collect();
     let task = ledger.tasks.get_mut(&id).expect("found above");
@@ -69,12 +72,21 @@ pub(super) fn of_bake(ledger: &Ledger, run: RunId, task: TaskId) -> Option<Image
 }
 
 /// Explains which revoked version an image was made from; `None` if there is none.
-pub(super) fn revoked_parent(ledger: &Ledger, image: &BakedImage) -> Option<String> {
+pub(super) fn revoked_parent(
+    ledger: &Ledger,
+    team: &TeamName,
+    image: &BakedImage,
+) -> Option<String> {
     let mut parents = image
         .ancestry
         .iter()
         .flat_map(|ancestry| ancestry.parents());
-    parents.find_map(|parent| revoked(ledger, parent))
+    parents.find_map(|parent| {
+        let record = ledger.versions.get(parent)?;
+        let why = record.revoked.as_ref()?.passed_on(&record.team, team);
+        let name = record.name_for(team);
+        Some(format!("{name} was revoked by {}: {}", why.by, why.reason))
+    })
 }
 
 /// Hands a version's parents to its children, before it is deleted.
@@ -110,12 +122,7 @@ impl Ledger {
                 && let Some(record) = bound.and_then(|version| self.versions.get(version))
             {
                 images.retain(|named| named.version.image != *image || named.channel != *channel);
-                images.push(NamedImage {
-                    version: record.version.clone(),
-                    channel: channel.clone(),
-                    image: record.image.clone(),
-                    revoked: record.revoked.as_ref().map(|why| why.reason.clone()),
-                });
+                images.push(record.as_input_of(&run.team, channel));
             }
         }
         images.sort_by(|a, b| (&a.version.image, &a.channel).cmp(&(&b.version.image, &b.channel)));
@@ -159,9 +166,7 @@ impl Ledger {
         parent: &'l ImageVersion,
     ) -> impl Iterator<Item = &'l VersionRef> {
         let is_child = move |child: &ImageVersion| match &child.image.ancestry {
-            Some(ancestry) => {
-                child.team == parent.team && ancestry.parents().any(|own| *own == parent.version)
-            }
+            Some(ancestry) => ancestry.parents().any(|own| *own == parent.version),
             None => {
                 position_of_base(parent, child).is_some()
                     && self.bases_of(child).contains(&parent.version)

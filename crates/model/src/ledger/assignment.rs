@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::input_version::InputVersion;
+use super::sharing::other_owner;
 use super::{Ledger, RolloutPhase, Run};
 use crate::artifact::ArtifactRef;
 use crate::azure::guest::GuestNeeds;
@@ -85,10 +86,19 @@ impl Ledger {
         }
         // The channel may have moved since the worker received the assignment.
         for named in work.named_images() {
-            let versions = self.versions.iter().rev().map(|(_, version)| version);
-            let versions = versions
-                .filter(|other| other.version.image == named.version.image && other.team == team);
-            all.extend(versions.flat_map(|version| version.image.artifacts()));
+            let image = self.input_image(&team, &named.version.image);
+            let image = image.filter(|image| image.is_usable_by(&team));
+            for version in image.into_iter().flat_map(|image| self.versions_of(image)) {
+                all.extend(version.content_for(&team).artifacts());
+            }
+        }
+        // An attempt keeps the shared versions to which it was bound, even if their grant ends.
+        let lease = self.leases.get(&token);
+        let task = lease.and_then(|lease| self.tasks.get(&lease.task));
+        let steps = task.into_iter().flat_map(|task| &task.steps);
+        let bound = steps.filter_map(|step| self.versions.get(step.reads.as_ref()?));
+        for version in bound.filter(|version| version.team != team) {
+            all.extend(version.content_for(&team).artifacts());
         }
         all
     }
@@ -196,7 +206,8 @@ impl Ledger {
         spec.map(|spec| spec.access()).unwrap_or_default()
     }
 
-    /// Resolves the images that a recipe refers to. Other teams' images are invisible.
+    /// Resolves the images that a recipe refers to. Other teams' images are invisible unless they are
+    /// shared.
     pub(super) fn named_images<'a>(
         &self,
         run: &Run,
@@ -208,20 +219,17 @@ impl Ledger {
                 InputVersion::Missing(..) if run.image().is_none() => return None,
                 // The images of tests do not become part of the result.
                 InputVersion::Channel | InputVersion::Missing(..) => {
-                    self.channel(image, channel)?
+                    self.input_channel(&run.team, image, channel)?
                 }
             };
             let version = VersionRef {
-                image: image.clone(),
+                image: self.input_image(&run.team, image)?.name.clone(),
                 number,
             };
             let record = self.versions.get(&version)?;
-            (record.team == run.team).then(|| NamedImage {
-                version,
-                channel: channel.clone(),
-                image: record.image.clone(),
-                revoked: record.revoked.as_ref().map(|why| why.reason.clone()),
-            })
+            // A bare name never means another team's image.
+            let is_named = record.team == run.team || other_owner(&run.team, image).is_some();
+            is_named.then(|| record.as_input_of(&run.team, channel))
         });
         named.collect()
     }

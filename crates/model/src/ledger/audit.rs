@@ -9,6 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::sharing::AudienceChange;
 use super::version::is_default;
 use super::{
     AccessToken, ApplyContext, Command, CommandRejection, CommandReply, CommandRequest,
@@ -462,6 +463,17 @@ impl Ledger {
             Command::DeleteChannel { image, channel } => {
                 let team = self.images.get(image).map(|image| image.team.clone());
                 ("deleted", (format!("{image}@{channel}"), team), None)
+            }
+            Command::ShareImage { image, change } => {
+                let team = self.images.get(image).map(|image| image.team.clone());
+                let (what, object) = match change {
+                    AudienceChange::Grant(to) => ("shared", format!("image {image} with {to}")),
+                    AudienceChange::Withdraw(to) => {
+                        ("stopped sharing", format!("image {image} with {to}"))
+                    }
+                    AudienceChange::Clear => ("stopped sharing", format!("image {image}")),
+                };
+                (what, (object, team), None)
             }
             Command::RevokeLayer { layer, reason } => (
                 "revoked",

@@ -14,6 +14,7 @@ use super::reference::RefLookup;
 use super::rollout_control::RolloutControl;
 use super::rollout_start::ByHand;
 use super::secret_values::{SecretUpkeep, StoreSecret};
+use super::sharing::AudienceChange;
 use super::store::StoreIdentity;
 use super::version::is_default;
 use super::{AuditRecord, PrunedRecord, RetainedKind, RetryRun, UserIdentity};
@@ -488,6 +489,13 @@ pub enum Command {
         /// The reason; may be empty.
         reason: String,
     },
+    /// Changes which other teams may use an image. Since cluster version 4.
+    ShareImage {
+        /// The image.
+        image: ImageName,
+        /// The grants to add or end.
+        change: AudienceChange,
+    },
 }
 
 /// Starts a run.
@@ -638,6 +646,7 @@ impl Command {
             Command::ScaleFleet(_) => 56,
             Command::StartCommand { .. } => 57,
             Command::CancelCommand { .. } => 58,
+            Command::ShareImage { .. } => 59,
         }
     }
 
@@ -696,6 +705,7 @@ impl Command {
                 what: RolloutControl::SkipHook,
                 ..
             } => Feature::FleetCommands,
+            Command::ShareImage { .. } => Feature::SharedImages,
             Command::RevokeToken { force: true, .. } => Feature::LastTokenGuard,
             Command::SetSecret {
                 branches,
@@ -729,7 +739,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 58;
+    pub const LAST_KIND: u32 = 59;
 }
 
 /// The result of an accepted command.

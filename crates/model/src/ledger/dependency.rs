@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::input_version::{self, InputVersion};
+use super::sharing::other_owner;
 use super::{ApplyContext, Ledger, Run, RunPhase, run};
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
@@ -84,10 +85,11 @@ fn source(run: &Run) -> String {
     }
 }
 
-/// The images and channels that a run's recipe uses.
+/// The team's own images and channels that a run's recipe uses. Runs never wait for another team.
 fn inputs(run: &Run) -> impl Iterator<Item = (&ImageName, &ChannelName)> {
     let pipeline = run.pipeline.iter();
-    pipeline.flat_map(|pipeline| pipeline.bake.images())
+    let images = pipeline.flat_map(|pipeline| pipeline.bake.images());
+    images.filter(|(image, _)| other_owner(&run.team, image).is_none())
 }
 
 /// The image and channel that a run publishes, once its pipeline is read.

@@ -5,7 +5,7 @@ use super::{
     access, audit, batch, cache, channel, drained, execution, expiry, fleet_secrets, history, join,
     keyring, lease, pool, reference, release, removed, replacement, reserved, resources, retire,
     retry, revoke, revoke_version, rollout, rollout_control, rollout_start, run, secret_values,
-    secrets, shell, store, unpublish, users, version,
+    secrets, sharing, shell, store, unpublish, users, version,
 };
 use crate::principal::{AccessVerb, Principal};
 
@@ -287,6 +287,9 @@ impl Ledger {
             }
             Command::DeleteChannel { image, channel } => {
                 retire::delete_channel(self, who, &image, &channel)
+            }
+            Command::ShareImage { image, change } => {
+                sharing::change_audience(self, who, &image, change)
             }
             Command::ScaleFleet(order) => {
                 self.require_leader(who)?;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApplyContext, CommandRejection, KeepRule, Ledger, ReplicaState, Revocation, Run, expiry, revoke,
+    ApplyContext, CommandRejection, ImageAudience, KeepRule, Ledger, ReplicaState, Revocation, Run,
+    expiry, revoke,
 };
 use crate::bake::BakedImage;
 use crate::feature::Feature;
@@ -47,6 +48,9 @@ pub struct ImageRecord {
     /// How many versions it keeps; `None` for all. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<KeepRule>,
+    /// The other teams that may use it. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "ImageAudience::is_empty")]
+    pub audience: ImageAudience,
 }
 
 /// An immutable bake result and its origin.
@@ -179,6 +183,7 @@ pub(super) fn publish(
         is_strict: ledger.has(Feature::StrictImages),
         home: None,
         keep: None,
+        audience: ImageAudience::default(),
     });
     if record.team != run.team {
         return Err(CommandRejection::Forbidden(format!(
@@ -187,7 +192,7 @@ pub(super) fn publish(
             ledger.other_team(&record.team)
         )));
     }
-    if let Some(problem) = revoke::problem(ledger, &image) {
+    if let Some(problem) = revoke::problem(ledger, &run.team, &image) {
         return Err(CommandRejection::Forbidden(problem));
     }
     if ledger.has(Feature::FleetPolicies) {
@@ -275,10 +280,21 @@ fn source_of(ledger: &Ledger, image: &ImageRecord, run: &Run) -> VersionSource {
 fn inherited_sources(ledger: &Ledger, version: &ImageVersion) -> Vec<(VersionSource, VersionRef)> {
     let mut sources = BTreeMap::new();
     for parent in ledger.parents_of(version) {
-        let record = ledger.versions.get(&parent);
-        if let Some(published) = record.and_then(|record| record.published.as_ref()) {
+        let Some(record) = ledger.versions.get(&parent) else {
+            continue;
+        };
+        let Some(published) = &record.published else {
+            continue;
+        };
+        if record.team == version.team {
             sources.extend(published.inherited.iter().cloned());
             sources.insert(published.source.clone(), parent);
+        } else {
+            // The shared version stands for its ancestors, which may be private.
+            let inherited = published.inherited.iter().map(|(source, _)| source);
+            for source in inherited.chain([&published.source]) {
+                sources.insert(source.without_names(), record.shared_name());
+            }
         }
     }
     sources.into_iter().collect()

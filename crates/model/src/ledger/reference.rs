@@ -164,7 +164,7 @@ impl Ledger {
     /// The first changed input version, with its index among the images that the pipeline follows.
     fn first_changed_input(&self, state: &CronState) -> Option<(usize, VersionRef)> {
         state.images().enumerate().find_map(|(place, base)| {
-            let number = self.channel(&base.image, &base.channel)?;
+            let number = self.input_channel(&state.submit.team, &base.image, &base.channel)?;
             let version = || VersionRef {
                 image: base.image.clone(),
                 number,
@@ -518,7 +518,7 @@ pub(super) fn define(
                 channel: channel.clone(),
                 baked: match known {
                     Some(known) if !bakes => known.baked,
-                    _ => ledger.channel(image, channel),
+                    _ => ledger.input_channel(&key.0, image, channel),
                 },
             }
         })

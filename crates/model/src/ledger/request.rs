@@ -120,6 +120,7 @@ fn content(ledger: &Ledger, command: &Command) -> Option<u64> {
         Command::RevokeVersion { version, reason } => hash(&(&version.image, reason.is_some())),
         Command::DeleteVersion { version, .. } => hash(&version.image),
         Command::DeleteChannel { image, channel } => hash(&(image, channel)),
+        Command::ShareImage { image, change } => hash(&(image, change)),
         Command::RevokeLayer { layer, .. } => hash(layer),
         _ => return None,
     })

@@ -582,6 +582,7 @@ pub(super) fn delete(
             }
             ledger.teams.remove(&team).ok_or_else(not_found)?;
             ledger.drop_image_claims(&team);
+            ledger.drop_grants(&team);
             team_start::end(ledger, &team);
         }
         ResourceKind::Repository => {

@@ -2,10 +2,9 @@
 //! name. Artifacts stay until the store collects them.
 
 use super::{
-    ApplyContext, CommandRejection, CommandReply, FleetRecord, ImageVersion, Ledger, Run, ancestry,
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Run, ancestry,
     revoke_version, unpublish,
 };
-use crate::bake::ImageAncestry;
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::names::{ChannelName, FleetName, ImageName};
@@ -118,28 +117,34 @@ fn user_of(
             return Some(format!("rollout {id} needs it"));
         }
     }
-    let mut runs = ledger.runs.iter();
-    if let Some((id, _)) = runs.find(|(_, run)| run_uses(ledger, run, version)) {
-        return Some(format!("run {id} uses it"));
-    }
     let record = ledger.versions.get(version)?;
-    let is_only_base = |child: &ImageVersion| ledger.bases_of(child) == [version.clone()];
-    let mut children = ledger.children_of(record).filter(|child| is_kept(child));
-    let child = children.find(|child| ledger.versions.get(*child).is_some_and(is_only_base))?;
-    Some(format!("{child} builds on it"))
+    let mut runs = ledger.runs.iter();
+    if let Some((id, run)) = runs.find(|(_, run)| run_uses(ledger, run, version)) {
+        return Some(match run.team == record.team {
+            true => format!("run {id} uses it"),
+            false => format!("a run of team `{}` uses it", run.team),
+        });
+    }
+    // A team whose grant has ended cannot keep the owner from deleting.
+    let children = ledger.children_of(record).filter(|child| is_kept(child));
+    let mut children = children.filter_map(|child| ledger.versions.get(child));
+    let child = children.find(|child| {
+        ledger.bases_of(child) == [version.clone()] && ledger.may_build_on(&child.team, version)
+    })?;
+    Some(match child.team == record.team {
+        true => format!("{} builds on it", child.version),
+        false => format!(
+            "an image of team `{}` builds on it; ask that team to delete it, or stop sharing with `oast image unshare {}`",
+            child.team, version.image
+        ),
+    })
 }
 
 fn run_uses(ledger: &Ledger, run: &Run, version: &VersionRef) -> bool {
     if let Some(published) = run.version() {
         return published == version;
     }
-    let tasks = run.tasks.iter().filter_map(|id| ledger.tasks.get(id));
-    let read = tasks
-        .flat_map(|task| &task.steps)
-        .flat_map(|step| &step.reads);
-    let ancestry = run.image().and_then(|image| image.ancestry.as_deref());
-    let parents = ancestry.into_iter().flat_map(ImageAncestry::parents);
-    read.chain(parents).any(|used| used == version)
+    ledger.versions_read_by(run).any(|used| used == version)
 }
 
 /// Removes a version and every reference to it, because its number is used again if the image's name

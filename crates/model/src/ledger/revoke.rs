@@ -22,6 +22,7 @@ use crate::digest::Digest;
 use crate::feature::Feature;
 use crate::fleet::VersionRef;
 use crate::ids::{RunId, TaskId};
+use crate::names::TeamName;
 use crate::principal::{AccessVerb, Principal};
 use crate::task::{EndStatus, StepPhase, TaskKind, TaskOwner};
 use crate::time::Timestamp;
@@ -77,10 +78,10 @@ impl Ledger {
 }
 
 /// Explains why an image cannot be used; None if it can.
-pub(super) fn problem(ledger: &Ledger, image: &BakedImage) -> Option<String> {
+pub(super) fn problem(ledger: &Ledger, team: &TeamName, image: &BakedImage) -> Option<String> {
     match ledger.revoked_below(&image.layers) {
         Some((layer, revocation)) => Some(revocation_message(layer, revocation)),
-        None => ancestry::revoked_parent(ledger, image),
+        None => ancestry::revoked_parent(ledger, team, image),
     }
 }
 
@@ -254,7 +255,7 @@ fn end_runs(ledger: &mut Ledger, cx: &ApplyContext) -> Vec<RunId> {
         .iter()
         .map(|(_, record)| record)
         .filter(|run| run.version().is_none())
-        .filter_map(|run| Some((run.id, problem(ledger, run.image()?)?)))
+        .filter_map(|run| Some((run.id, problem(ledger, &run.team, run.image()?)?)))
         .collect();
     for (id, problem) in &hit {
         let reason = format!("{problem}; `oast retry {id}` makes the image again");

@@ -113,6 +113,7 @@ pub(super) fn revoke(
         at: cx.now,
         version: own.then(|| version.clone()),
     };
+    let owner = known.team.clone();
     let mut versions = ledger.descendants(version);
     versions.retain(|hit| {
         let record = ledger.versions.get(hit);
@@ -120,10 +121,23 @@ pub(super) fn revoke(
     });
     for hit in &versions {
         let hit = ledger.versions.get_mut(hit).expect("found above");
-        hit.revoked = Some(revocation.clone());
+        hit.revoked = Some(revocation.passed_on(&owner, &hit.team));
     }
-    let reason = format!("{version} was revoked by {}: {reason}", who.name);
-    stop(ledger, cx, &versions, &reason);
+    // Below cluster version 3, a revocation reached other teams with the same text.
+    let is_told_all = |hit: &VersionRef| {
+        !own || ledger
+            .versions
+            .get(hit)
+            .is_some_and(|hit| hit.team == owner)
+    };
+    let (inside, outside): (Vec<VersionRef>, Vec<VersionRef>) =
+        versions.iter().cloned().partition(is_told_all);
+    let told = format!("{version} was revoked by {}: {reason}", who.name);
+    stop(ledger, cx, &inside, &told);
+    for hit in outside {
+        let told = format!("{hit} builds on a version that team {owner} revoked: {reason}");
+        stop(ledger, cx, &[hit], &told);
+    }
     Ok(CommandReply::Revoked {
         layers: 0,
         versions,
@@ -194,7 +208,8 @@ fn inherited_revocation(ledger: &Ledger, version: &VersionRef) -> Option<Revocat
         return Some(revocation.clone());
     }
     if ledger.has(Feature::RecordedAncestry) {
-        return revoked_ancestor(ledger, version).map(|(_, revocation)| revocation.clone());
+        let (below, revocation) = revoked_ancestor(ledger, version)?;
+        return Some(revocation.passed_on(&ledger.versions.get(&below)?.team, &known.team));
     }
     let mut others = ledger.versions.iter().filter_map(|(other, record)| {
         let revocation = record.revoked.as_ref()?;
@@ -252,13 +267,27 @@ fn restore_own(
         false => origin.map(|origin| (origin, revocation)),
     };
     if let Some((below, revocation)) = cover {
+        let team_of = |version: &VersionRef| ledger.versions.get(version).map(|one| &one.team);
+        if has_ancestry
+            && let Some(owner) = team_of(&below)
+            && Some(owner) != team_of(version)
+        {
+            return Err(CommandRejection::Forbidden(format!(
+                "{version} builds on a revoked version of team {owner}: {}; bake it again on another version",
+                revocation.reason
+            )));
+        }
         return Err(CommandRejection::Forbidden(format!(
             "{version} builds on {below}, which was revoked by {}: {}; restore {below}, or bake {version} again on another version",
             revocation.by, revocation.reason
         )));
     }
     let marked = ledger.versions.iter();
-    let marked = marked.filter(|(_, other)| other.revoked.as_ref() == Some(revocation));
+    let is_same = |other: &Revocation| match has_ancestry {
+        true => other.is_same_act(revocation),
+        false => other == revocation,
+    };
+    let marked = marked.filter(|(_, other)| other.revoked.as_ref().is_some_and(is_same));
     let mut marked: Vec<VersionRef> = marked.map(|(other, _)| other.clone()).collect();
     if has_ancestry && !is_own {
         // An earlier rule revoked it for sharing layers with a version that stays revoked.

@@ -312,16 +312,18 @@ pub(super) fn start_retry(
     started_by: &str,
     retry: RetryRun,
 ) -> RunId {
+    let team = retry.submit.team.clone();
     let id = open(ledger, cx, started_by, retry.submit);
     let baked = retry.baked;
-    let baked = baked.filter(|image| revoke::problem(ledger, image).is_none());
-    // A parent that was deleted since could not pass on a revocation.
+    let baked = baked.filter(|image| revoke::problem(ledger, &team, image).is_none());
+    // A parent that was deleted since could not pass on a revocation, and one whose grant has ended
+    // must not be used.
     let baked = baked.filter(|image| {
         let mut parents = image
             .ancestry
             .iter()
             .flat_map(|ancestry| ancestry.parents());
-        parents.all(|parent| ledger.versions.contains(parent))
+        parents.all(|parent| ledger.may_build_on(&team, parent))
     });
     open_run(ledger, id).retry_of = Some(retry.run);
     let Some(source) = retry.source else {
@@ -355,6 +357,7 @@ pub(super) fn start_retry(
             let is_unusable = |version: &VersionRef| {
                 let record = ledger.versions.get(version);
                 record.is_none_or(|record| record.revoked.is_some())
+                    || !ledger.may_build_on(&team, version)
             };
             if revoke::refusal(ledger, &layer).is_some()
                 || done.reads.as_ref().is_some_and(is_unusable)

@@ -56,6 +56,7 @@ mod rollbacks;
 mod scaling;
 mod secret_values;
 mod service_health;
+mod sharing;
 mod stages;
 mod started;
 mod status;

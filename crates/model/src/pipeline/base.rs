@@ -223,8 +223,9 @@ struct BaseKeys {
 /// The keys that select the kind of base.
 #[derive(FileKeys)]
 enum BaseSource {
-    /// Another image of the team. The bake uses the current version in `channel`.
-    #[key(IMAGE_NAME)]
+    /// Another image of the team, or `TEAM/NAME` for one that is shared with it. The bake uses the
+    /// current version in `channel`.
+    #[key(INPUT_IMAGE)]
     Image(ImageName),
     /// Tar archive of a root file system, optionally compressed.
     #[key(FileLocationKeys::FORMAT)]

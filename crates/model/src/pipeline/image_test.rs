@@ -86,8 +86,8 @@ pub struct StaticTest {}
     )
 )]
 pub struct ScanTest {
-    /// Team image that contains the scanner.
-    #[key(IMAGE_NAME)]
+    /// Own or shared image that contains the scanner.
+    #[key(INPUT_IMAGE)]
     pub image: ImageName,
     /// Channel of that image, such as `stable`.
     #[key(CHANNEL_NAME)]

@@ -149,8 +149,8 @@ impl ValueFormat<PackerValue> for PackerValueFormat {
     hint("output disk", "the key is `artifact`")
 )]
 pub struct PackerBuild {
-    /// Team image that contains Packer and the tools that the template's builders need.
-    #[key(IMAGE_NAME)]
+    /// Own or shared image that contains Packer and the tools that the template's builders need.
+    #[key(INPUT_IMAGE)]
     pub image: ImageName,
     /// Channel of that image, such as `stable`.
     #[key(CHANNEL_NAME)]

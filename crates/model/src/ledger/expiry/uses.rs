@@ -43,6 +43,8 @@ pub enum KeepReason {
     Unobserved(FleetName),
     /// This kept version builds on it.
     Base(VersionRef),
+    /// A version of this other team builds on it, or an open run of that team reads it.
+    OtherTeam(TeamName),
 }
 
 impl fmt::Display for KeepReason {
@@ -72,6 +74,7 @@ impl fmt::Display for KeepReason {
                 write!(f, "fleet {fleet} may run it, and is not observed")
             }
             KeepReason::Base(child) => write!(f, "{child} builds on it"),
+            KeepReason::OtherTeam(team) => write!(f, "team {team} builds on it"),
         }
     }
 }
@@ -180,8 +183,47 @@ impl Ledger {
             let count = count.or_else(|| image.keep.as_ref().map(|rule| rule.count));
             self.keep_for_image(&mut reasons, image, count);
         }
-        self.keep_bases(&mut reasons);
+        self.keep_for_other_teams(&mut reasons, team);
+        self.keep_bases(&mut reasons, team);
         reasons.versions
+    }
+
+    /// Keeps the bases of other teams' versions until those are deleted, even after a grant has
+    /// ended, so that the owner can still revoke them.
+    fn keep_for_other_teams(&self, reasons: &mut KeepReasons, team: &TeamName) {
+        let mut keep = |version: &VersionRef, user: &TeamName| {
+            if user != team && self.is_version_of(team, version) {
+                reasons.keep(version, KeepReason::OtherTeam(user.clone()));
+            }
+        };
+        for (_, child) in self.versions.iter() {
+            let ancestry = child.image.ancestry.as_ref();
+            if let Some(base) = ancestry.and_then(|ancestry| ancestry.base.as_ref()) {
+                keep(base, &child.team);
+            }
+        }
+        for (_, run) in self.runs.iter().filter(|(_, run)| run.version().is_none()) {
+            for version in self.versions_read_by(run) {
+                keep(version, &run.team);
+            }
+        }
+    }
+
+    fn is_version_of(&self, team: &TeamName, version: &VersionRef) -> bool {
+        let record = self.versions.get(version);
+        record.is_some_and(|record| record.team == *team)
+    }
+
+    /// The versions to which a run's steps are bound, and those that its image was made from.
+    pub(in crate::ledger) fn versions_read_by<'l>(
+        &'l self,
+        run: &'l Run,
+    ) -> impl Iterator<Item = &'l VersionRef> {
+        let tasks = run.tasks.iter().filter_map(|id| self.tasks.get(id));
+        let steps = tasks.flat_map(|task| &task.steps);
+        let ancestry = run.image().and_then(|image| image.ancestry.as_deref());
+        let parents = ancestry.into_iter().flat_map(ImageAncestry::parents);
+        steps.flat_map(|step| &step.reads).chain(parents)
     }
 
     fn keep_for_fleet(&self, reasons: &mut KeepReasons, fleet: &FleetRecord, is_unobserved: bool) {
@@ -212,12 +254,7 @@ impl Ledger {
             reasons.keep(published, reason);
             return;
         }
-        let tasks = run.tasks.iter().filter_map(|id| self.tasks.get(id));
-        let steps = tasks.flat_map(|task| &task.steps);
-        reasons.keep_all(steps.flat_map(|step| &step.reads), &reason);
-        let ancestry = run.image().and_then(|image| image.ancestry.as_deref());
-        let parents = ancestry.into_iter().flat_map(ImageAncestry::parents);
-        reasons.keep_all(parents, &reason);
+        reasons.keep_all(self.versions_read_by(run), &reason);
         let inputs = run.pipeline.iter().flat_map(|own| own.bake.images());
         for (image, channel) in inputs {
             if let InputVersion::Number(number) = self.input_version(run, image, channel) {
@@ -262,13 +299,14 @@ impl Ledger {
 
     /// Keeps the bases of kept versions, so that they can be revoked. A chain ends where it reaches an
     /// image for the second time; otherwise an image that builds on itself would keep everything.
-    fn keep_bases(&self, reasons: &mut KeepReasons) {
+    fn keep_bases(&self, reasons: &mut KeepReasons, team: &TeamName) {
         let kept: Vec<VersionRef> = reasons.versions.keys().cloned().collect();
         for version in kept {
             let mut images = BTreeSet::new();
             let mut child = version;
             while images.insert(child.image.clone()) {
-                let record = self.versions.get(&child);
+                // Another team's version must not appear in a reason.
+                let record = self.versions.get(&child).filter(|own| own.team == *team);
                 // Without a record of its ancestry, only a base of the form IMAGE@CHANNEL is ours.
                 let record = record.filter(|record| {
                     record.image.ancestry.is_some() || record.image.base.contains('@')

@@ -28,7 +28,7 @@ impl Ledger {
     }
 
     /// The first rule about sources that a version does not meet.
-    pub(super) fn unmet_source(
+    pub(in crate::ledger) fn unmet_source(
         &self,
         fleet: &FleetSpec,
         policy: &FleetPolicy,
@@ -99,6 +99,12 @@ impl AcceptedBranches<'_> {
     }
 
     fn unmet_by_ancestor(&self, source: &BranchSource, parent: &VersionRef) -> Option<UnmetRule> {
+        // Only another team's source has no branch name.
+        if source.branch.is_empty() && source.repository.is_none() {
+            let parent = parent.clone();
+            let is_accepted = source.is_home && (source.is_default || self.globs.is_empty());
+            return (!is_accepted).then_some(UnmetRule::SharedParent { parent });
+        }
         if !source.is_home && !self.has_repository(source) {
             return Some(UnmetRule::ParentRepository {
                 parent: parent.clone(),

@@ -4,6 +4,7 @@
 
 use super::ScopedKind;
 use crate::feature::Feature;
+use crate::ledger::sharing::other_owner;
 use crate::ledger::{Command, CommandRejection, CommandRequest, Ledger, RetainedKind};
 use crate::names::{FleetName, ImageName, TeamName};
 use crate::pipeline::Pipeline;
@@ -113,6 +114,8 @@ impl Ledger {
     }
 
     fn resolve_pipeline(&self, team: &TeamName, pipeline: &mut Pipeline, claims: &mut ImageClaims) {
+        // A team publishes only its own images, whatever its worker reports.
+        pipeline.publish.image = pipeline.publish.image.bare();
         for image in pipeline.image_names_mut() {
             self.resolve_image(team, image, claims);
         }
@@ -121,7 +124,11 @@ impl Ledger {
         }
     }
 
+    /// Another team's image keeps its shared name.
     fn resolve_image(&self, team: &TeamName, image: &mut ImageName, claims: &mut ImageClaims) {
+        if other_owner(team, image).is_some() {
+            return;
+        }
         self.set_key(ScopedKind::Image, team, image);
         claims.0.push((team.clone(), image.clone()));
     }

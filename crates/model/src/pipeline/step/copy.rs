@@ -96,8 +96,8 @@ pub(super) struct CopyKeys {
     /// Expected SHA-256 of the download.
     #[key(HashFunction::Sha256)]
     sha256: Option<String>,
-    /// Team image to copy from. Requires `channel`.
-    #[key(IMAGE_NAME)]
+    /// Image to copy from: the team's own, or a shared `TEAM/NAME`. Requires `channel`.
+    #[key(INPUT_IMAGE)]
     image: Option<ImageName>,
     /// Channel of `image`.
     #[key(CHANNEL_NAME)]
