@@ -237,5 +237,9 @@ features! {
         BuildStages = "build-stages",
         /// A team shares an image with other teams, whose pipelines build on it.
         SharedImages = "shared-images",
+        /// A `copy` step takes a list of sources, and excludes paths.
+        CopySelections = "copy-selections",
+        /// A `run` step starts a program without a shell.
+        DirectCommands = "direct-commands",
     }
 }

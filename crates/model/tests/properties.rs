@@ -206,6 +206,8 @@ fn action() -> impl Strategy<Value = StepAction> {
                 env,
                 exit_codes,
                 machine,
+                exec: Vec::new(),
+                container: None,
             };
             if usual && long.script.is_none() {
                 RunStep {
@@ -226,6 +228,17 @@ fn action() -> impl Strategy<Value = StepAction> {
             .prop_map(|(from, image, channel)| (from, CopySource::Image { image, channel })),
     ];
     let copy = (from, target(), option::of(0u32..=0o7777), owner);
+    let globs = |count| vec("(\\*\\*/)?[a-z]{1,6}(\\*\\.js)?", count);
+    let selection =
+        (globs(1..4), globs(0..3), target()).prop_map(|(list, exclude, to)| CopyFiles {
+            list,
+            exclude,
+            ..CopyFiles::new("", to)
+        });
+    let exec = vec("[a-z/ -]{1,8}", 1..4).prop_map(|exec| RunStep {
+        exec,
+        ..RunStep::new("")
+    });
     let package = "[a-z][a-z0-9+.-]{1,10}(=[0-9][0-9.~+-]{0,6})?";
     let packages = (prop::collection::btree_set(package, 1..4), any::<bool>());
     let unit = || vec("[a-z]{1,8}(@[a-z]{1,3})?\\.(service|timer)", 0..3);
@@ -245,14 +258,14 @@ fn action() -> impl Strategy<Value = StepAction> {
         vec(secret, 0..2),
     );
     prop_oneof![
-        run.prop_map(StepAction::Run),
+        prop_oneof![run, exec].prop_map(StepAction::Run),
+        selection.prop_map(StepAction::Copy),
         copy.prop_map(
             |((from, source), to, mode, owner)| StepAction::Copy(CopyFiles {
-                from,
-                to,
                 mode,
                 owner,
                 source,
+                ..CopyFiles::new(from, to)
             })
         ),
         variables().prop_map(StepAction::Env),

@@ -6,7 +6,7 @@
 
 use oast_daemon::metrics::Metric;
 use oast_model::bake::BakedImage;
-use oast_model::pipeline::{BakeStep, BaseImage, CopyFiles, CopySource, RunStep, StepAction};
+use oast_model::pipeline::{BakeStep, BaseImage, CopyFiles, RunStep, StepAction};
 use oast_model::task::NamedImage;
 
 use super::{BakeContext, BakeRequest};
@@ -76,13 +76,7 @@ fn command_step(command: &str) -> BakeStep {
 }
 
 fn copy_step(from: &str) -> BakeStep {
-    BakeStep::new(StepAction::Copy(CopyFiles {
-        from: from.to_owned(),
-        to: "/srv/site".to_owned(),
-        mode: None,
-        owner: None,
-        source: CopySource::Commit,
-    }))
+    BakeStep::new(StepAction::Copy(CopyFiles::new(from, "/srv/site")))
 }
 
 fn without_cache(request: &BakeRequest) -> BakeRequest {

@@ -460,11 +460,8 @@ mod tests {
         std::fs::write(files.join("index.html"), "hello").expect("a file");
         let copy = |from: &str, to: &str| {
             StepAction::Copy(CopyFiles {
-                from: from.to_owned(),
-                to: to.to_owned(),
                 mode: Some(0o640),
-                owner: None,
-                source: CopySource::Commit,
+                ..CopyFiles::new(from, to)
             })
         };
         for (from, to, lands) in [

@@ -13,7 +13,7 @@ use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::LeaseToken;
 use oast_model::pipeline::{
     Arch, AzureImage, AzureImageId, BakeEngine, BakeMachine, BakeSpec, BakeStep, BaseImage,
-    CopyFiles, CopySource, DiskSpec, OsFamily, RunStep, StepAction,
+    CopyFiles, DiskSpec, OsFamily, RunStep, StepAction,
 };
 use oast_model::task::NamedImage;
 use oast_worker::bake::cloud::CloudBaker as _;
@@ -56,13 +56,7 @@ pub fn request(stage: &Stage, os: OsFamily, last: &str) -> BakeRequest {
         source,
     };
     let tree = stage.store.put_files(vec![file]).expect("a tree");
-    let copy = CopyFiles {
-        from: "site".to_owned(),
-        to: "/srv/www".to_owned(),
-        mode: None,
-        owner: None,
-        source: CopySource::Commit,
-    };
+    let copy = CopyFiles::new("site", "/srv/www");
     let steps = vec![
         BakeStep::new(StepAction::Run(RunStep::new("echo first"))),
         BakeStep::new(StepAction::Env(BTreeMap::from([(

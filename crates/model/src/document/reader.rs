@@ -304,7 +304,7 @@ impl DocumentReader {
                     "name the file or folder",
                 );
             }
-            TextRule::Source if text.contains('\\') => {
+            TextRule::Source | TextRule::SourceGlob if text.contains('\\') => {
                 let message = format!("`{}` is one name with a backslash in it", shorten(text));
                 let hint = format!("write `{}`", shorten(&text.replace('\\', "/")));
                 self.warn(DiagnosticCode::Path, node.place, message, hint);

@@ -20,6 +20,10 @@ pub type RuleVerdict = Result<(), String>;
 pub enum TextRule {
     /// A file or folder of the repository.
     Source,
+    /// A file, folder or glob of the repository.
+    SourceGlob,
+    /// A glob of paths that a copy leaves out.
+    Exclusion,
     /// An absolute path in the image.
     Target,
     /// A package name, optionally with `=version`.
@@ -56,7 +60,9 @@ impl TextRule {
     /// Returns the diagnostic code for a violation.
     pub const fn code(self) -> DiagnosticCode {
         match self {
-            Self::Source | Self::Target | Self::Request => DiagnosticCode::Path,
+            Self::Source | Self::SourceGlob | Self::Exclusion | Self::Target | Self::Request => {
+                DiagnosticCode::Path
+            }
             Self::Web | Self::Archive | Self::Image | Self::Host => DiagnosticCode::Address,
             Self::Package
             | Self::SourceLine
@@ -76,7 +82,8 @@ impl TextRule {
             return Err("holds a NUL character".to_owned());
         }
         match self {
-            Self::Source => source(text),
+            Self::Source | Self::SourceGlob => source(text),
+            Self::Exclusion => exclusion(text),
             Self::Target => target(text),
             Self::Package => package(text),
             Self::SourceLine => source_line(text),
@@ -119,6 +126,23 @@ fn source(text: &str) -> RuleVerdict {
     }
     if text.split('/').any(|part| part == "..") {
         return Err("leaves the repository by `..`".to_owned());
+    }
+    Ok(())
+}
+
+fn exclusion(text: &str) -> RuleVerdict {
+    length(text)?;
+    if text.starts_with('!') {
+        return Err(
+            "begins with `!`, which is not supported: add what you want to keep to a second `copy`"
+                .to_owned(),
+        );
+    }
+    if text.starts_with('/') || text.split('/').any(|part| part == "..") {
+        return Err("is not a path below `to`: write it as it would appear there, such as `docs` or `**/*.map`".to_owned());
+    }
+    if text.split('/').all(|part| matches!(part, "" | ".")) {
+        return Err("names no file or directory below `to`".to_owned());
     }
     Ok(())
 }
@@ -502,6 +526,19 @@ pub fn looks_secret(name: &str) -> bool {
     ]
     .iter()
     .any(|word| name.contains(word))
+}
+
+/// Whether a path is a glob.
+pub fn has_wildcard(path: &str) -> bool {
+    path.contains(['*', '?'])
+}
+
+/// The directories before a glob's first wildcard, or the whole path if it has none.
+pub fn glob_base(glob: &str) -> &str {
+    match glob.find(['*', '?']) {
+        Some(first) => glob[..first].rsplit_once('/').map_or("", |(base, _)| base),
+        None => glob,
+    }
 }
 
 /// Whether a glob matches a text. Linear in both, whatever the glob.

@@ -154,6 +154,11 @@ fn essence(action: &StepAction) -> StepAction {
         // Keys identify the content of files and downloads, not their location.
         StepAction::Copy(copy) if !matches!(copy.source, CopySource::Image { .. }) => {
             copy.from.clear();
+            copy.list.clear();
+            copy.exclude.clear();
+            if let CopySource::Stage { stage } = &mut copy.source {
+                stage.clear();
+            }
         }
         _ => {}
     }
@@ -162,7 +167,7 @@ fn essence(action: &StepAction) -> StepAction {
 
 fn uses_team_data(action: &StepAction) -> bool {
     let own = match action {
-        StepAction::Run(run) => !run.caches.is_empty(),
+        StepAction::Run(run) => run.uses_caches(),
         StepAction::Copy(copy) => matches!(copy.source, CopySource::Image { .. }),
         _ => false,
     };

@@ -288,6 +288,10 @@ fn unsupported_in_vm(action: &StepAction, os: OsFamily) -> Option<(&'static str,
             "Windows has no such thing",
             "write a `run` step in PowerShell",
         )),
+        (StepAction::Run(run), OsFamily::Windows) if !run.exec.is_empty() => Some((
+            "`exec` is not available on Windows",
+            "write a `command` in PowerShell",
+        )),
         (StepAction::Run(run), _) if !run.caches.is_empty() => Some((
             "nothing is kept between machines on Azure",
             "leave `caches` out",

@@ -1,7 +1,9 @@
 //! `bake.steps`: the keys that all steps share. Each larger kind of step has its own module.
 
 mod ansible;
+mod container;
 mod copy;
+mod docker_copy;
 mod packages;
 mod run;
 mod systemd;
@@ -10,7 +12,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 pub use ansible::*;
+pub use container::*;
 pub use copy::*;
+pub use docker_copy::*;
 pub use packages::*;
 pub use run::*;
 use serde::{Deserialize, Serialize};
@@ -43,7 +47,7 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
         "it belongs inside: `run: { command: \"...\", timeout: 5m }`"
     ),
     hint(
-        "from to mode owner url sha256",
+        "from to mode owner url sha256 exclude stage",
         "it belongs inside: `copy: { from: web/site, to: /var/www/html }`"
     ),
     hint("enable disable mask", "it belongs inside: `systemd: { enable: [nginx.service] }`"),
@@ -201,10 +205,11 @@ fn exclusive_actions() -> JsonValue {
 #[serde(rename_all = "snake_case")]
 #[keys(order = "run copy packages systemd ansible")]
 pub enum StepAction {
-    /// Runs commands in the image. Either a shell command, or a map with `command` or `script`.
+    /// Runs commands in the image. Either a shell command, or a map with `command`, `script` or
+    /// `exec`.
     #[key(read = read_run, print = print_run)]
     Run(RunStep),
-    /// Copies files into the image from the repository, a URL or another image.
+    /// Copies files into the image from the repository, a stage, a URL or another image.
     #[key(CopyKeys::FORMAT)]
     Copy(CopyFiles),
     /// Sets environment variables for later steps. They are not stored in the image.
@@ -251,15 +256,20 @@ impl StepAction {
                 source: CopySource::Stage { stage },
                 ..
             }) => vec![stage],
+            Self::Run(run) => {
+                let mounts = run.mounts().iter();
+                mounts.filter_map(|mount| mount.source()?.stage()).collect()
+            }
             _ => Vec::new(),
         }
     }
 
-    /// Returns the repository files and directories that the step needs.
+    /// Returns the repository files and directories that the step needs. A pattern is represented
+    /// by the directory that holds all its matches.
     pub fn sources(&self) -> Vec<&str> {
         match self {
-            Self::Run(run) => run.script.iter().map(String::as_str).collect(),
-            Self::Copy(copy) if copy.source == CopySource::Commit => vec![&copy.from],
+            Self::Run(run) => run.commit_paths(),
+            Self::Copy(copy) => copy.commit_paths(),
             Self::Systemd(systemd) => systemd.install.iter().map(String::as_str).collect(),
             Self::Ansible(ansible) => vec![&ansible.playbook, ansible.folder()],
             _ => Vec::new(),
@@ -274,12 +284,13 @@ impl fmt::Display for StepAction {
                 script: Some(script),
                 ..
             }) => write!(f, "run {script}"),
+            Self::Run(run) if run.command.is_empty() => write!(f, "run {}", run.exec.join(" ")),
             Self::Run(run) => write!(
                 f,
                 "run {}",
                 run.command.trim().lines().next().unwrap_or_default()
             ),
-            Self::Copy(copy) => write!(f, "copy {} to {}", copy.from, copy.to),
+            Self::Copy(copy) => copy.fmt(f),
             Self::Env(env) => {
                 let names: Vec<&str> = env.keys().map(String::as_str).collect();
                 write!(f, "env {}", names.join(" "))

@@ -5,9 +5,7 @@ use std::fmt::Write as _;
 
 use oast_model::document::yaml::YamlDialect;
 use oast_model::document::{YamlNode, YamlValue};
-use oast_model::pipeline::{
-    AnsibleStep, BakeStep, CopyFiles, CopySource, RunStep, StepAction, StepNetwork,
-};
+use oast_model::pipeline::{AnsibleStep, BakeStep, CopyFiles, RunStep, StepAction, StepNetwork};
 
 use super::answers::texts;
 use super::command::quoted;
@@ -291,13 +289,7 @@ fn in_machine(mapper: &BuildMapper<'_>, told: &BlockSettings, play: &AnsibleStep
     ));
     run.machine = true;
     run.timeout = play.timeout;
-    let copy = CopyFiles {
-        from: if folder.is_empty() { "." } else { folder }.to_owned(),
-        to: PLAY.to_owned(),
-        mode: None,
-        owner: None,
-        source: CopySource::Commit,
-    };
+    let copy = CopyFiles::new(if folder.is_empty() { "." } else { folder }, PLAY);
     let title = format!("play {}", play.playbook);
     vec![
         mapper.step(told, None, StepAction::Copy(copy)),

@@ -1,6 +1,6 @@
 //! The `file` provisioner, which copies repository files or an inline text into the image.
 
-use oast_model::pipeline::{BakeStep, CopyFiles, CopySource, OsFamily, RunStep, StepAction};
+use oast_model::pipeline::{BakeStep, CopyFiles, OsFamily, RunStep, StepAction};
 
 use super::command::quoted;
 use super::mapper::{BuildMapper, MapResult};
@@ -109,17 +109,7 @@ pub(super) fn map(
             true => (MEANWHILE.to_owned(), Some(put(to, &inside))),
             false => (to.clone(), None),
         };
-        let copy = CopyFiles {
-            from: if from.is_empty() {
-                ".".to_owned()
-            } else {
-                from
-            },
-            to,
-            mode: None,
-            owner: None,
-            source: CopySource::Commit,
-        };
+        let copy = CopyFiles::new(if from.is_empty() { "." } else { &from }, to);
         let title = then.is_some().then(|| format!("fetch {}", copy.from));
         steps.push(mapper.step(told, title, StepAction::Copy(copy)));
         if let Some(run) = then {

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ENVIRONMENT, SecretUse, is_default};
+use super::{
+    ContainerMount, ContainerMountKind, ContainerProcess, CopySource, ENVIRONMENT, SecretUse,
+    is_default,
+};
 use crate::document::YamlValue;
 use crate::format::*;
 use crate::units::TimeSpan;
@@ -30,8 +33,8 @@ pub(super) const STEP_DURATION: DurationIn = DurationIn(
 #[keys(
     what = "`run`",
     schema = "Run",
-    one_of = &["command", "script"],
-    order = "command script args",
+    one_of = &["command", "script", "exec"],
+    order = "command script exec args",
     extend = short_form_schema(),
     check = check_args(args, map.chosen),
     hint("secrets", "it belongs beside `run`, not inside it"),
@@ -40,7 +43,7 @@ pub(super) const STEP_DURATION: DurationIn = DurationIn(
 pub struct RunStep {
     /// Shell commands to run. String inputs are not allowed here; pass them through `env`.
     ///
-    /// Empty if there is a script.
+    /// Empty if there is a script. With `exec`, it is at most a title.
     #[key(TextRule::Command, read = read_command, default, omit, short)]
     pub command: String,
     /// Absolute path of the interpreter, with its arguments. Default: the script's `#!` line,
@@ -89,6 +92,17 @@ pub struct RunStep {
     #[serde(default, skip_serializing_if = "is_default")]
     #[key(omit)]
     pub machine: bool,
+    /// A program and its arguments, to run without a shell instead of `command`. The program is
+    /// looked up in `PATH`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(TextRule::Any), read = read_exec)]
+    #[since(Feature::DirectCommands)]
+    pub exec: Vec<String>,
+    /// The environment of a Dockerfile's `RUN`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(skip)]
+    #[since(Feature::DirectCommands)]
+    pub container: Option<Box<ContainerProcess>>,
 }
 
 impl RunStep {
@@ -107,7 +121,36 @@ impl RunStep {
             env: BTreeMap::new(),
             exit_codes: Vec::new(),
             machine: false,
+            exec: Vec::new(),
+            container: None,
         }
+    }
+
+    /// The mounts of a Dockerfile's `RUN`.
+    pub fn mounts(&self) -> &[ContainerMount] {
+        self.container
+            .as_deref()
+            .map_or(&[][..], |process| &process.mounts)
+    }
+
+    /// Whether the step uses a directory that the worker keeps between bakes.
+    pub fn uses_caches(&self) -> bool {
+        let mut kinds = self.mounts().iter().map(|mount| &mount.kind);
+        !self.caches.is_empty()
+            || kinds.any(|kind| matches!(kind, ContainerMountKind::Cache { .. }))
+    }
+
+    /// The script, and the contexts of bind mounts.
+    pub(super) fn commit_paths(&self) -> Vec<&str> {
+        let contexts = self.mounts().iter().filter_map(|mount| match &mount.kind {
+            ContainerMountKind::Bind {
+                source: CopySource::Commit,
+                context,
+                ..
+            } => Some(context.path()),
+            _ => None,
+        });
+        self.script.as_deref().into_iter().chain(contexts).collect()
     }
 }
 
@@ -170,10 +213,38 @@ fn read_command(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> 
     command
 }
 
+/// Reads a program and its arguments. String inputs are rejected as in a command, because the
+/// program may be an interpreter.
+fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>> {
+    reader.scope.in_command = true;
+    let exec = reader.list(node, |reader, item| reader.ruled(item, TextRule::Any));
+    reader.scope.in_command = false;
+    let exec = exec?;
+    if exec.first().is_none_or(String::is_empty) {
+        let hint = "write `exec: [/usr/bin/program, argument]`";
+        let message = "`exec` names no program";
+        reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
+        return None;
+    }
+    Some(exec)
+}
+
 fn check_args(reader: &mut DocumentReader, node: &YamlNode, _: &[String], chosen: Option<&str>) {
     if let (Some("command"), Some(args)) = (chosen, node.get("args")) {
         let message = "`args` is for a `script`; a command has its arguments in it";
         reader.error(DiagnosticCode::Contradiction, args.place, message);
+    }
+    for key in ["args", "shell"] {
+        if let (Some("exec"), Some(value)) = (chosen, node.get(key)) {
+            let message =
+                format!("`{key}` has no effect, because `exec` is the whole command line");
+            reader.error_hint(
+                DiagnosticCode::Contradiction,
+                value.place,
+                message,
+                "remove it",
+            );
+        }
     }
 }
 

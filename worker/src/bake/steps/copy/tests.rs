@@ -64,11 +64,8 @@ impl Bench {
         other: UnpackedLayer,
     ) -> Utf8PathBuf {
         let copy = CopyFiles {
-            from: from.to_owned(),
-            to: to.to_owned(),
             mode,
-            owner: None,
-            source: oast_model::pipeline::CopySource::Commit,
+            ..CopyFiles::new(from, to)
         };
         let tree = self.store.put_files(Vec::new()).unwrap();
         let tree = self.store.tree(tree.blob).unwrap();
