@@ -33,6 +33,7 @@ mod qcow2;
 pub mod testing;
 mod tool;
 pub(crate) mod uki;
+mod undo;
 mod undo_log;
 pub mod vhd;
 
@@ -41,9 +42,10 @@ use oast_artifacts::FIXED_TIME;
 pub use boot::{BootLoader, BootTools};
 pub use bytes::DiskBytes;
 pub use check::{CheckError, CheckedDisk, check};
-pub use copy::{copy_disk, copy_parts};
+pub use copy::copy_disk;
 pub use disk::{
     DiskError, DiskInfo, DiskOptions, DiskPurpose, ParentDisk, PatchedDisk, build, patch,
+    touches_boot,
 };
 pub use imported::{check_imported, grow_disk, patch_imported, repair};
 pub use injection::{InjectedFile, inject_files};
@@ -51,7 +53,7 @@ pub use merged::MergedTree;
 pub use packages::{ImagePackage, installed_packages};
 pub use qcow2::write_qcow2;
 pub use tool::{FileSystemMaker, ToolError};
-pub use undo_log::WrittenRanges;
+pub use undo::{DiskChanges, LayerUndo, WrittenRanges, is_too_large_to_undo};
 pub use vhd::{VhdError, make_fixed_vhd};
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use blake3::hazmat::{
@@ -38,18 +37,6 @@ impl ChainingValues {
     pub fn manifest(&self, len: u64) -> Option<BlobManifest> {
         let chunks = self.0.iter().map(|(digest, _)| *digest).collect();
         BlobManifest::new(len, chunks).ok()
-    }
-
-    /// The ranges in which this disk differs from another of the same length. `None` if the lengths
-    /// differ.
-    pub fn differing(&self, other: &ChainingValues) -> Option<Vec<Range<u64>>> {
-        if self.0.len() != other.0.len() {
-            return None;
-        }
-        let pairs = self.0.iter().zip(&other.0).zip(0_u64..);
-        let differing = pairs.filter(|((mine, its), _)| mine.0 != its.0);
-        let chunk = |(_, place)| place * CHUNK..(place + 1) * CHUNK;
-        Some(differing.map(chunk).collect())
     }
 
     /// Decodes the output of [`ChainingValues::encode`]. Returns `None` if the bytes are invalid.

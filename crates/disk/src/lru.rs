@@ -53,7 +53,7 @@ impl CacheEntryKind {
     fn files(self, path: &Utf8Path) -> Vec<Utf8PathBuf> {
         match self {
             CacheEntryKind::Layer => vec![path.to_owned()],
-            CacheEntryKind::Disk => ["raw", "json", "tree"]
+            CacheEntryKind::Disk => ["raw", "json", "tree", "undo"]
                 .map(|ending| path.with_extension(ending))
                 .to_vec(),
         }
@@ -333,21 +333,20 @@ impl LruCache {
         Some(self.pinned(path, born))
     }
 
-    /// Unpinned entries of a kind, most recently used first.
-    pub fn unused(&self, kind: CacheEntryKind) -> Vec<Utf8PathBuf> {
+    /// The entries of a kind, most recently used first.
+    pub fn entries(&self, kind: CacheEntryKind) -> Vec<Utf8PathBuf> {
         let things = self.lock_entries();
-        let free = things.all.iter();
-        let free = free.filter(|(_, thing)| thing.kind == kind && thing.pins == 0);
-        let mut free: Vec<_> = free.map(|(path, thing)| (thing.used, path)).collect();
-        free.sort_unstable_by(|one, other| other.cmp(one));
-        free.into_iter().map(|(_, path)| path.clone()).collect()
+        let found = things.all.iter().filter(|(_, thing)| thing.kind == kind);
+        let mut found: Vec<_> = found.map(|(path, thing)| (thing.used, path)).collect();
+        found.sort_unstable_by(|one, other| other.cmp(one));
+        found.into_iter().map(|(_, path)| path.clone()).collect()
     }
 
-    /// Removes an entry from the cache and renames it to `to`, unless it is in use or missing.
-    /// Blocks.
-    pub fn take(&self, path: &Utf8Path, to: &Utf8Path) -> bool {
-        let mut things = self.lock_entries();
-        let Some(thing) = things.all.get(path).filter(|thing| thing.pins == 0) else {
+    /// Removes an entry from the cache and renames it to `to`, unless it has another pin or is
+    /// missing. Blocks.
+    pub fn take(&self, pin: &CachePin, to: &Utf8Path) -> bool {
+        let (mut things, path) = (self.lock_entries(), pin.path.as_path());
+        let Some(thing) = things.pinned_entry(pin).filter(|thing| thing.pins == 1) else {
             return false;
         };
         let files = thing.kind.files(path);
@@ -366,6 +365,11 @@ impl LruCache {
     /// Whether an entry is cached.
     pub fn has(&self, path: &Utf8Path) -> bool {
         self.lock_entries().all.contains_key(path)
+    }
+
+    /// The configured size limit.
+    pub fn limit(&self) -> u64 {
+        self.limit
     }
 
     /// Total size of the cached entries.
@@ -560,8 +564,9 @@ mod tests {
         drop(lru.put(CacheEntryKind::Disk, &a));
         let used = lru.put(CacheEntryKind::Disk, &b);
         drop(lru.put(CacheEntryKind::Disk, &c));
-        assert_eq!(lru.unused(CacheEntryKind::Disk), [c, a.clone()]);
+        assert_eq!(lru.entries(CacheEntryKind::Disk), [c, b.clone(), a.clone()]);
         let to = bench.root.join("mine");
+        let [a, b] = [a, b].map(|path| lru.pin(&path).unwrap());
         assert!(!lru.take(&b, &to) && !to.exists());
         assert!(lru.take(&a, &to) && !lru.take(&a, &to));
         assert_eq!(bench.left(), ["b.json", "b.raw", "c.json", "c.raw", "mine"]);
@@ -605,10 +610,9 @@ mod tests {
         assert!(lru.pin(&path).is_none() && !lru.has(&path));
         let again = lru.put(CacheEntryKind::Disk, &bench.disk("a"));
         // The pin of the first one says nothing of the second.
+        assert!(!lru.take(&used, &bench.root.join("mine")));
         drop(used);
-        assert!(!lru.take(&path, &bench.root.join("mine")));
-        drop(again);
-        assert!(lru.take(&path, &bench.root.join("mine")));
+        assert!(lru.take(&again, &bench.root.join("mine")));
     }
 
     #[test]
@@ -624,11 +628,11 @@ mod tests {
         };
         let first = lru.place(CacheEntryKind::Layer, make("first")).unwrap();
         let second = lru.place(CacheEntryKind::Layer, make("second")).unwrap();
-        drop(first);
         assert!(
-            lru.unused(CacheEntryKind::Layer).is_empty(),
+            !lru.take(&first, &bench.root.join("mine")),
             "the second pin is of the same"
         );
+        drop(first);
         assert_eq!(fs::read_to_string(target.join("file")).unwrap(), "first");
         assert_eq!(bench.left(), ["layer"]);
         drop(second);

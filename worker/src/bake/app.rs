@@ -16,7 +16,7 @@ use crate::runner::AttemptError;
 
 mod order;
 
-pub(super) use order::{is_app_layer, lower_app_layer};
+pub(super) use order::lower_app_layer;
 
 /// Lists the layer's files, so that an image that is built on this one can replace them.
 const FILE_LIST: &str = "/usr/lib/oast/files";

@@ -4,28 +4,25 @@
 //! disks/<key>.raw    the disk of a chain: the key is the hash of everything its bytes depend on
 //! disks/<key>.json   its metadata: address in the store, digest, packages
 //! disks/<key>.tree   its chunk hashes, which speed up computing a child's digest
+//! disks/<key>.undo   what its topmost layers have overwritten
 //! ```
 //!
-//! Two rules make re-bakes fast. First, only the disk of the last `run` step (or the base) is built
-//! from scratch, and every later `copy` step is a patch, so the underlying disk is cached when only
-//! copied files change. Second, the previous version's unused disk is recycled as the patch target
-//! by restoring the few chunks that differ. No whole disk is copied or hashed again. Rebuilt and
-//! patched disks are byte-identical (see [`oast_disk::image`]).
+//! A rebake [derives](derive) its disk from the previous version's: it undoes the layers that differ
+//! and patches in its own. No whole disk is copied or hashed again, and an image needs one disk in
+//! the cache. Rebuilt and patched disks are byte-identical (see [`oast_disk::image`]).
 //!
 //! The drawback: the image's name is its default hostname, so two images that share layers share no
 //! disk. [`LruCache`] limits their total size.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, Digest, StoreError};
-use oast_daemon::staging::StagedPath;
 use oast_disk::image::{
-    self, BootTools, DiskError, DiskOptions, DiskPurpose, FileSystemMaker, ParentDisk, ToolError,
-    WrittenRanges,
+    self, BootTools, DiskError, DiskOptions, DiskPurpose, FileSystemMaker, ToolError,
 };
 use oast_disk::incremental_hash::{self, ChainingValues};
 use oast_disk::layer::{BaseDisk, UnpackedLayer};
@@ -33,19 +30,21 @@ use oast_disk::lru::{CacheEntryKind, CachePin, LruCache};
 use oast_model::bake::{ENGINE_VERSION, SbomDigests};
 use oast_model::pipeline::Arch;
 use oast_model::time::Timestamp;
+use oast_model::units::ByteSize;
 use serde::{Deserialize, Serialize};
 
-use super::app::is_app_layer;
 use super::cache::{CacheError, open_folder};
 use super::sbom;
+use derive::KnownContent;
+
+mod derive;
+mod history;
 
 const MIB: u64 = 1 << 20;
 /// Size of the root partition, unless the base is large.
 const ROOT_MIN: u64 = 2048 * MIB;
-/// If two disks differ in more chunks than this, copying is as fast as patching.
-const ALIKE_CHUNKS: usize = 64;
-/// Number of most recently used disks to search for a nearly identical one.
-const ALIKE_TRIES: usize = 8;
+/// The number of images for which an eviction is noticed.
+const REMEMBERED_IMAGES_MAX: usize = 10_000;
 
 /// Why a disk could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -105,9 +104,6 @@ pub struct BuiltDisk {
     pub package_count: u32,
     /// The SBOMs.
     pub bills: SbomDigests,
-    /// Whether it was patched from another disk, and is therefore cheap to rebuild.
-    #[serde(default)]
-    pub patched: bool,
     /// The date of the SBOMs; absent in caches of earlier versions.
     #[serde(default)]
     pub created: Option<Timestamp>,
@@ -128,6 +124,8 @@ pub struct DiskCache {
     store: ArtifactStore,
     lru: Arc<LruCache>,
     file_systems: FileSystemMaker,
+    /// The latest disk of each image, by the key of its base's disk.
+    latest: Mutex<BTreeMap<Digest, Digest>>,
 }
 
 /// The inputs of a disk.
@@ -135,8 +133,8 @@ pub struct DiskCache {
 pub struct DiskInputs {
     /// The layers, the base first.
     pub layers: Vec<UnpackedLayer>,
-    /// The number of layers in the first disk, which is cached for reuse: those up to the last
-    /// `run`.
+    /// The number of layers that the next bake probably shares. They get a disk of their own if a
+    /// later layer is too large to be undone.
     pub anchor: usize,
     /// The size that the pipeline requests.
     pub size: Option<u64>,
@@ -223,18 +221,22 @@ impl DiskCache {
             store,
             lru,
             file_systems: FileSystemMaker::default(),
+            latest: Mutex::default(),
         })
     }
 
-    /// The disk file for each prefix of the chain, from the lowest layer alone to all layers.
-    fn paths(&self, chain: &DiskInputs) -> Result<Vec<Utf8PathBuf>, MakeError> {
-        let all = chain.layers.len();
+    /// The key for each prefix of the chain, from the lowest layer alone to all layers.
+    fn keys(&self, chain: &DiskInputs) -> Result<Vec<Digest>, MakeError> {
+        if chain.layers.is_empty() {
+            return Err(DiskError::NoLayers.into());
+        }
         let maker = DiskToolchain::of(&chain.boot, &self.file_systems)?;
-        let path = |count| {
-            self.folder
-                .join(format!("{}.raw", key(chain, count, &maker)))
-        };
-        Ok((1..=all).map(path).collect())
+        let counts = 1..=chain.layers.len();
+        Ok(counts.map(|count| key(chain, count, &maker)).collect())
+    }
+
+    fn path(&self, key: Digest) -> Utf8PathBuf {
+        self.folder.join(format!("{key}.raw"))
     }
 
     /// The cached file of the disk with this store address, if any, with a pin that keeps it.
@@ -258,8 +260,8 @@ impl DiskCache {
     /// # Errors
     /// See [`MakeError`].
     pub fn make(&self, chain: &DiskInputs, say: &dyn Fn(String)) -> Result<BuiltDisk, MakeError> {
-        let paths = self.paths(chain)?;
-        let path = paths.last().ok_or(DiskError::NoLayers)?;
+        let keys = self.keys(chain)?;
+        let path = &self.path(keys[keys.len() - 1]);
         let _kept = self.lru.pin(path);
         if let Some(made) = self
             .cached_metadata(path)
@@ -276,166 +278,61 @@ impl DiskCache {
             };
             return self.save_metadata(chain, path, stored);
         }
-        let (_kept, stored) = self.build_from_cached(chain, &paths, DiskPurpose::Image, say)?;
-        let stored = match stored {
-            Some(stored) => stored,
-            None => {
-                ensure_bootable(chain, path)?;
-                self.store_disk(path, None)?
-            }
-        };
+        self.report_eviction(&keys, say);
+        let origin = self.find_origin(chain, &keys);
+        let is_prepared = origin.as_ref().is_some_and(|origin| origin.path == *path);
+        let (_kept, known) = self.derive(chain, &keys, origin, DiskPurpose::Image, say)?;
+        if is_prepared {
+            ensure_bootable(chain, path)?;
+        }
+        let stored = self.store_disk(path, known)?;
         let made = self.save_metadata(chain, path, stored)?;
         // The entry has grown by its metadata.
         let _grown = self.lru.put(CacheEntryKind::Disk, path);
+        self.remember_latest(&keys);
         Ok(made)
     }
 
-    /// Builds the chain's disk as a parent for other disks, unless it is cached. Blocks.
+    /// Builds the chain's disk as a parent for other disks, unless a cached one leads to it. Blocks.
     ///
     /// # Errors
     /// See [`MakeError`].
     pub fn prepare(&self, chain: &DiskInputs) -> Result<(), MakeError> {
-        let paths = self.paths(chain)?;
-        self.build_from_cached(chain, &paths, DiskPurpose::Parent, &|_| {})
+        let keys = self.keys(chain)?;
+        let origin = self.find_origin(chain, &keys);
+        if let Some(origin) = &origin {
+            if origin.layers == keys.len() {
+                return Ok(());
+            }
+            // It may be the previous disk, which is then not missing.
+            self.latest().remove(&keys[0]);
+        }
+        let (_kept, known) = self.derive(chain, &keys, origin, DiskPurpose::Parent, &|_| {})?;
+        self.store_disk(&self.path(keys[keys.len() - 1]), known)
             .map(drop)
     }
 
-    /// Builds the chain's disk from its cached parts. Also returns the stored disk, unless it was
-    /// already cached.
-    fn build_from_cached(
-        &self,
-        chain: &DiskInputs,
-        paths: &[Utf8PathBuf],
-        purpose: DiskPurpose,
-        say: &dyn Fn(String),
-    ) -> Result<(CachePin, Option<StoredDisk>), MakeError> {
-        let all = paths.len();
-        let path = |count: usize| &paths[count - 1];
-        let here = |count| {
-            let pin = self.lru.pin(path(count))?;
-            has_expected_size(chain, path(count)).then_some((count, pin))
-        };
-        let have = (1..=all).rev().find_map(here);
-        let (mut count, mut pin, mut stored) = match have {
-            Some((count, pin)) => (count, pin, None),
-            None => {
-                let count = self.build_first(chain, paths, purpose, say)?;
-                // Pin before reading, so that the disk is not recycled meanwhile.
-                let pin = self.lru.put(CacheEntryKind::Disk, path(count));
-                let stored = self.store_disk(path(count), None)?;
-                (count, pin, Some(stored))
-            }
-        };
-        while count < all {
-            if oast_daemon::task::stop().is_cancelled() {
-                return Err(MakeError::Stopped);
-            }
-            let parent = path(count);
-            let (next, written) = self.patch(chain, paths, count, say)?;
-            count = next;
-            let child = self.lru.put(CacheEntryKind::Disk, path(count));
-            stored = Some(self.store_disk(path(count), Some((parent, written)))?);
-            // Release the parent's pin once its child exists.
-            pin = child;
+    fn latest(&self) -> MutexGuard<'_, BTreeMap<Digest, Digest>> {
+        self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn remember_latest(&self, keys: &[Digest]) {
+        let mut latest = self.latest();
+        if latest.len() >= REMEMBERED_IMAGES_MAX {
+            latest.pop_first();
         }
-        Ok((pin, stored))
+        latest.insert(keys[0], keys[keys.len() - 1]);
     }
 
-    /// Builds the first disk of a chain and returns its number of layers: those up to the last
-    /// `run`, or only the base if that is itself a disk.
-    fn build_first(
-        &self,
-        chain: &DiskInputs,
-        paths: &[Utf8PathBuf],
-        purpose: DiskPurpose,
-        say: &dyn Fn(String),
-    ) -> Result<usize, MakeError> {
-        let all = chain.layers.len();
-        let base = match &chain.boot {
-            BootOrigin::Made(tools) => {
-                let count = chain.anchor.clamp(1, all);
-                say(format!("make a disk of {count} of {all} layers"));
-                let (layers, path) = (&chain.layers[..count], &paths[count - 1]);
-                let purpose = if count < all {
-                    DiskPurpose::Parent
-                } else {
-                    purpose
-                };
-                image::build(layers, tools, &chain.options(), purpose, path)?;
-                return Ok(count);
-            }
-            BootOrigin::Kept(base) => base,
-        };
-        say("fetch the base's own disk".to_owned());
-        let raw = &paths[0];
-        // Stage the file, so that a truncated or damaged one never has its final name.
-        let draft = StagedPath::of(raw);
-        self.store.materialize(base.blob, draft.path())?;
-        let size = kept_bytes(chain, base);
-        if size > base.size {
-            image::grow_disk(draft.path(), size).map_err(at("make longer", raw))?;
+    /// Explains a slow rebake whose cause is the size of the cache.
+    fn report_eviction(&self, keys: &[Digest], say: &dyn Fn(String)) {
+        let previous = self.latest().remove(&keys[0]);
+        if previous.is_some_and(|previous| !self.lru.has(&self.path(previous))) {
+            say(format!(
+                "warning: the worker's cache ({}) has evicted this image's previous disk, which a rebake would only patch; raise `bake.layer_cache` in the worker's configuration, or free disk space",
+                ByteSize::from_bytes(self.lru.limit())
+            ));
         }
-        let whole = draft.verify(|disk| image::check_imported(disk, &base.kept).map(drop));
-        let mut whole = whole.map_err(DiskError::from)?;
-        whole.place().map_err(at("rename to", raw))?;
-        Ok(1)
-    }
-
-    /// Builds the next disk of a chain from the one with `from` layers, and returns its number of
-    /// layers and the ranges written. All layers up to the last `run` go into one disk, because the
-    /// intermediate ones are never requested.
-    fn patch(
-        &self,
-        chain: &DiskInputs,
-        paths: &[Utf8PathBuf],
-        from: usize,
-        say: &dyn Fn(String),
-    ) -> Result<(usize, WrittenRanges), MakeError> {
-        let all = chain.layers.len();
-        let parent = ParentDisk {
-            path: &paths[from - 1],
-            layers: from,
-            copy: &|from, to| self.copy(from, to),
-        };
-        let to = (from + 1).max(chain.anchor.min(all));
-        // The disk just below the layer of `app` would never be used again.
-        let to = to + usize::from(chain.layers.get(to).is_some_and(is_app_layer));
-        say(format!("patch the disk up to layer {to} of {all}"));
-        let (layers, path) = (&chain.layers[..to], &paths[to - 1]);
-        let written = match &chain.boot {
-            BootOrigin::Made(tools) => {
-                image::patch(parent, layers, tools, &chain.options(), path)?.written
-            }
-            BootOrigin::Kept(base) => image::patch_imported(parent, &base.kept, layers, path)?,
-        };
-        Ok((to, written))
-    }
-
-    /// Copies a disk by recycling a nearly identical unused one, or else in full.
-    fn copy(&self, from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
-        if let Some((other, differing)) = self.find_similar(from)
-            && self.lru.take(&other, to)
-        {
-            match image::copy_parts(from, to, &differing) {
-                Ok(()) => return Ok(()),
-                Err(_) => fs::remove_file(to)?,
-            }
-        }
-        image::copy_disk(from, to)
-    }
-
-    /// An unused disk that is cheap to rebuild, with the ranges in which it differs from `path`.
-    fn find_similar(&self, path: &Utf8Path) -> Option<(Utf8PathBuf, Vec<Range<u64>>)> {
-        let wanted = read_values(path)?;
-        let others = self.lru.unused(CacheEntryKind::Disk).into_iter();
-        let patched = others.filter(|other| read_metadata(other).is_some_and(|made| made.patched));
-        patched
-            .take(ALIKE_TRIES)
-            .filter_map(|other| {
-                let differing = wanted.differing(&read_values(&other)?)?;
-                (differing.len() <= ALIKE_CHUNKS).then_some((other, differing))
-            })
-            .min_by_key(|(_, differing)| differing.len())
     }
 
     fn cached_metadata(&self, raw: &Utf8Path) -> Option<BuiltDisk> {
@@ -452,17 +349,12 @@ impl DiskCache {
 
     /// Puts a disk into the store and saves its chunk hashes next to it. For a patched disk, only
     /// the ranges written since its parent are read.
-    fn store_disk(
-        &self,
-        path: &Utf8Path,
-        parent: Option<(&Utf8Path, WrittenRanges)>,
-    ) -> Result<StoredDisk, MakeError> {
+    fn store_disk(&self, path: &Utf8Path, known: KnownContent) -> Result<StoredDisk, MakeError> {
         let file = File::open(path).map_err(at("open", path))?;
         let size = file.metadata().map_err(at("read", path))?.len();
-        let (parent, written) = parent.unzip();
-        let before = parent.and_then(read_values);
+        let KnownContent { before, written } = known;
         let known = before.as_ref().and_then(|values| values.manifest(size));
-        let stored = match known.zip(written.flatten()) {
+        let stored = match known.zip(written) {
             Some((known, written)) => self.store.put_changed_file(path, &known, &written)?,
             None => self.store.put_sparse_file(path)?,
         };
@@ -497,7 +389,6 @@ impl DiskCache {
             packages: self.store.put_bytes(&list)?.blob,
             package_count: u32::try_from(packages.len()).unwrap_or(u32::MAX),
             bills,
-            patched: chain.layers.len() > chain.anchor.max(1),
             created: Some(chain.created),
         };
         // Like the hashes, this file need not be durable.

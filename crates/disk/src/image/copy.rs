@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
@@ -50,25 +49,6 @@ pub fn copy_disk(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
                 }
                 Err(errno) => return Err(errno.into()),
             }
-        }
-    }
-    Ok(())
-}
-
-/// Copies the byte ranges `parts` of `from` to the same offsets in `to`. Empty ranges become holes.
-pub fn copy_parts(from: &Utf8Path, to: &Utf8Path, parts: &[Range<u64>]) -> io::Result<()> {
-    use rustix::fs::{FallocateFlags, fallocate};
-    let source = File::open(from)?;
-    let target = File::options().write(true).open(to)?;
-    let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    let mut buffer = Vec::new();
-    for part in parts {
-        let length = part.end - part.start;
-        buffer.resize(usize::try_from(length).expect("64-bit host"), 0);
-        source.read_exact_at(&mut buffer, part.start)?;
-        let empty = buffer.iter().all(|byte| *byte == 0);
-        if !empty || fallocate(&target, hole, part.start, length).is_err() {
-            target.write_all_at(&buffer, part.start)?;
         }
     }
     Ok(())

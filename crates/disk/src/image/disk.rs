@@ -16,7 +16,7 @@ use super::initrd::{self, InitrdError, KernelModules};
 use super::merged::MergedTree;
 use super::packages::{ImagePackage, installed_packages};
 use super::uki::UkiError;
-use super::undo_log::WrittenRanges;
+use super::undo::DiskChanges;
 use super::{defaults, esp};
 use crate::layer::{LayerIndex, LayerNode, UnpackedLayer};
 
@@ -81,7 +81,7 @@ pub struct ParentDisk<'a> {
     pub path: &'a Utf8Path,
     /// How many layers of the chain it has.
     pub layers: usize,
-    /// Copies the first path to the second, which must not exist.
+    /// Gives the second path, which must not exist, the bytes of the first with that many layers.
     pub copy: &'a dyn Fn(&Utf8Path, &Utf8Path) -> io::Result<()>,
 }
 
@@ -95,8 +95,7 @@ impl std::fmt::Debug for ParentDisk<'_> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatchedDisk {
     pub info: DiskInfo,
-    /// The ranges in which it may differ from its parent.
-    pub written: WrittenRanges,
+    pub changes: DiskChanges,
 }
 
 /// Why a disk could not be built. No file is left at the output path.
@@ -278,7 +277,7 @@ pub fn patch(
             len: root.len,
         };
         let mut merged = MergedTree::default();
-        let mut written = Some(Vec::new());
+        let mut done = DiskChanges::NONE;
         // The defaults are the lowest layer of every disk.
         let (below, above) = chain.layers.split_at(parent.layers + 1);
         for (at, layer) in below.iter().enumerate() {
@@ -286,25 +285,33 @@ pub fn patch(
         }
         for (at, layer) in above.iter().enumerate() {
             let changes = merged.apply(below.len() + at, &layer.index);
-            let changed = ext4::change_tracked(place, &changes, &layer.index, &layer.root)?;
-            written = written.zip(changed).map(|(all, more)| [all, more].concat());
+            done.push(ext4::change_recorded(
+                place,
+                &changes,
+                &layer.index,
+                &layer.root,
+            )?);
+            // The boot partition is not recorded.
+            if touches_boot(layer) {
+                done.undo.clear();
+            }
         }
         if above.iter().any(touches_boot) || is_blank {
             let files = chain.boot_files(tools, options, &merged)?;
             chain.write_boot(files, partial, (boot.start, boot.len))?;
-            if let Some(written) = &mut written {
+            if let Some(written) = &mut done.written {
                 written.push(boot.start..boot.start + boot.len);
             }
         }
         Ok(PatchedDisk {
             info: chain.info(&merged, len),
-            written,
+            changes: done,
         })
     })
 }
 
 /// Whether a layer may change the inputs of the boot partition.
-fn touches_boot(layer: &UnpackedLayer) -> bool {
+pub fn touches_boot(layer: &UnpackedLayer) -> bool {
     let boot = |path: &str| {
         path.starts_with("boot/vmlinuz-")
             || path == BOOT

@@ -11,13 +11,15 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Seek, Write};
+use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
 
 use super::FIXED_TIME;
 use super::merged::TreeChange;
 use super::tool::{self, ToolError};
-use super::undo_log::{WrittenRanges, written_ranges};
+use super::undo::{LayerUndo, is_too_large_to_undo};
+use super::undo_log::read_undo_log;
 use crate::layer::{LayerEntry, LayerIndex, LayerNode};
 
 /// debugfs reads lines into a buffer of 8192 bytes.
@@ -27,9 +29,6 @@ const BLOCK_BYTES: u64 = 4096;
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
 large_file,huge_file,dir_nlink,extra_isize,metadata_csum";
 const JOURNAL_MIB: &str = "size=16";
-/// Tracking debugfs's writes requires it to save the old contents. Above this size, reading the
-/// whole disk is faster.
-const FOLLOWED_BYTES_MAX: u64 = 64 << 20;
 /// Always empty on a new disk, so that every instance gets its own at first boot.
 const MACHINE_ID: &str = "etc/machine-id";
 
@@ -112,33 +111,35 @@ pub fn change(
     index: &LayerIndex,
     root: &Utf8Path,
 ) -> Result<(), Ext4Error> {
-    run_script(place, changes, index, root, false).map(drop)
+    run_script(place, changes, index, root, None).map(drop)
 }
 
-/// Like [`change`], but also returns the written ranges.
-pub fn change_tracked(
+/// Like [`change`], but also returns what it has overwritten, if that can be recorded.
+pub fn change_recorded(
     place: PartitionLocation<'_>,
     changes: &[TreeChange<'_>],
     index: &LayerIndex,
     root: &Utf8Path,
-) -> Result<WrittenRanges, Ext4Error> {
-    let bytes = changes.iter().map(|change| match change {
-        TreeChange::Create(LayerEntry {
-            node: LayerNode::File { size, .. },
-            ..
-        }) => *size,
-        _ => 0,
-    });
-    // debugfs adds the offset twice when it saves the old superblock, so the doubled offset must
-    // also be inside the disk.
-    let disk = place.disk.metadata().map_or(0, |disk| disk.len());
-    let room = place.offset * 2 + BLOCK_BYTES <= disk;
-    let follow = room && bytes.sum::<u64>() <= FOLLOWED_BYTES_MAX;
-    let mut written = run_script(place, changes, index, root, follow)?;
-    if let Some(written) = &mut written {
-        written.push(place.offset..place.offset + BLOCK_BYTES);
+) -> Result<Option<LayerUndo>, Ext4Error> {
+    let undo = match is_too_large_to_undo(index) {
+        true => None,
+        false => record_superblock(place),
+    };
+    run_script(place, changes, index, root, undo)
+}
+
+/// Begins a record with the superblock. When debugfs saves that, it adds the partition's offset
+/// twice, so it saves another block, which must be inside the disk.
+fn record_superblock(place: PartitionLocation<'_>) -> Option<LayerUndo> {
+    let disk = File::open(place.disk).ok()?;
+    if place.offset * 2 + BLOCK_BYTES > disk.metadata().ok()?.len() {
+        return None;
     }
-    Ok(written)
+    let mut block = [0; BLOCK_BYTES as usize];
+    disk.read_exact_at(&mut block, place.offset).ok()?;
+    let mut undo = LayerUndo::default();
+    undo.record(place.offset, &block);
+    Some(undo)
 }
 
 fn run_script(
@@ -146,10 +147,10 @@ fn run_script(
     changes: &[TreeChange<'_>],
     index: &LayerIndex,
     root: &Utf8Path,
-    follow: bool,
-) -> Result<WrittenRanges, Ext4Error> {
+    undo: Option<LayerUndo>,
+) -> Result<Option<LayerUndo>, Ext4Error> {
     if changes.is_empty() {
-        return Ok(Some(Vec::new()));
+        return Ok(Some(LayerUndo::default()));
     }
     let folder = tempfile::tempdir().map_err(Ext4Error::Write)?;
     let scratch = Utf8Path::from_path(folder.path()).ok_or_else(|| {
@@ -162,10 +163,10 @@ fn run_script(
     file.write_all(&script)
         .and_then(|()| file.rewind())
         .map_err(Ext4Error::Write)?;
-    let (undo, device) = (scratch.join("undo"), place.device());
+    let (undo_log, device) = (scratch.join("undo"), place.device());
     let mut args = vec!["-w", "-f", "-"];
-    if follow {
-        args.extend(["-z", undo.as_str()]);
+    if undo.is_some() {
+        args.extend(["-z", undo_log.as_str()]);
     }
     args.push(&device);
     let output = tool::run("debugfs", &args, Some(file))?;
@@ -195,8 +196,7 @@ fn run_script(
     if changes.iter().any(leaks) && free_leaked_blocks(place)? {
         return Ok(None);
     }
-    let undo = follow.then(|| File::open(&undo).ok()).flatten();
-    Ok(undo.and_then(|undo| written_ranges(&undo)))
+    Ok(undo.and_then(|undo| read_undo_log(&File::open(&undo_log).ok()?, undo)))
 }
 
 /// Frees the attribute blocks of removed files. Returns whether that changed the file system.

@@ -16,7 +16,7 @@ use super::ext4::{self, Ext4Error, PartitionLocation};
 use super::gpt;
 use super::merged::{MergedTree, TreeChange};
 use super::tool;
-use super::undo_log::WrittenRanges;
+use super::undo::DiskChanges;
 use crate::layer::{ImportedLayout, UnpackedLayer};
 
 const MIB: u64 = 1 << 20;
@@ -57,16 +57,16 @@ impl ImportedLayout {
 }
 
 /// Writes the layers that `parent` lacks into a copy of it, and checks the copy. `out` must not
-/// exist. Returns the ranges in which the copy may differ from its parent.
+/// exist.
 pub fn patch_imported(
     parent: ParentDisk<'_>,
     kept: &ImportedLayout,
     layers: &[UnpackedLayer],
     out: &Utf8Path,
-) -> Result<WrittenRanges, DiskError> {
+) -> Result<DiskChanges, DiskError> {
     let work = |partial: &Utf8Path| {
         (parent.copy)(parent.path, partial).map_err(io_at("copy the disk to", partial))?;
-        let mut written = Some(Vec::new());
+        let mut done = DiskChanges::NONE;
         let mut merged = MergedTree::default();
         for (at, layer) in layers.iter().enumerate() {
             let changes = merged.apply(at, &layer.index);
@@ -77,14 +77,14 @@ pub fn patch_imported(
                 .iter()
                 .try_for_each(|change| kept.reject_hidden(change))?;
             let place = kept.place(partial);
-            let changed = ext4::change_tracked(place, &changes, &layer.index, &layer.root);
+            let changed = ext4::change_recorded(place, &changes, &layer.index, &layer.root);
             let changed = changed.map_err(|err| match err {
                 Ext4Error::Full { mib } => DiskError::KeptFull { mib },
                 err => err.into(),
             })?;
-            written = written.zip(changed).map(|(all, more)| [all, more].concat());
+            done.push(changed);
         }
-        Ok(written)
+        Ok(done)
     };
     finish_with(out, work, |partial| check_imported(partial, kept).map(drop))
 }

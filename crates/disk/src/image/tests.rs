@@ -215,8 +215,8 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
     let chain = [base, app];
     let patched = f.root.join("patched.raw");
     let info = patch(copied(&parent, 1), &chain, &tools, &options(), &patched).unwrap();
-    let PatchedDisk { info, written } = info;
-    let written = written.expect("debugfs says what it writes");
+    let PatchedDisk { info, changes } = info;
+    let written = changes.written.expect("debugfs says what it writes");
     let after = fs::read(&patched).unwrap();
     for (block, (old, new)) in before.chunks(4096).zip(after.chunks(4096)).enumerate() {
         let said = || {
@@ -234,6 +234,12 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
         before,
         "the parent stays as it is"
     );
+
+    let undone = f.root.join("undone.raw");
+    copy_disk(&patched, &undone).unwrap();
+    let file = fs::File::options().write(true).open(&undone).unwrap();
+    changes.undo[0].apply(&file).unwrap();
+    assert!(fs::read(&undone).unwrap() == before, "the patch is undone");
 
     assert_eq!(ask(&patched, "cat /srv/www/index.html"), "two\n");
     assert_eq!(ask(&patched, "cat /srv/www/new/page"), "new\n");

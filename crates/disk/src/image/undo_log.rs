@@ -1,4 +1,4 @@
-//! Reads debugfs's undo file to find the blocks that it wrote (e2fsprogs, `lib/ext2fs/undo_io.c`).
+//! Reads debugfs's undo file to find the blocks that it overwrote (e2fsprogs, `lib/ext2fs/undo_io.c`).
 //!
 //! ```text
 //! 0 "E2UNDO02"   8 count of keys u64   24 first block of keys u64   32 block size u32   36 block size of the device u32
@@ -11,11 +11,9 @@
 //! All numbers are little-endian.
 
 use std::fs::File;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-/// The written byte ranges of a disk, or `None` if they are unknown.
-pub type WrittenRanges = Option<Vec<Range<u64>>>;
+use super::undo::LayerUndo;
 
 const MAGIC: &[u8] = b"E2UNDO02";
 const KEYS_MAGIC: u32 = 0xcade_cade;
@@ -24,35 +22,35 @@ const HEADER_BYTES: usize = 72;
 /// The largest file system block size.
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
 
-/// Reads the written ranges from an undo file, if its format is supported. The old contents are not
-/// read.
-pub(super) fn written_ranges(undo: &File) -> WrittenRanges {
+/// Adds the old contents in an undo file to `found`. Returns `None` if its format is not supported.
+pub(super) fn read_undo_log(undo: &File, mut found: LayerUndo) -> Option<LayerUndo> {
     let header = part(undo, 0, HEADER_BYTES)?;
     if !header.starts_with(MAGIC) {
         return None;
     }
-    let count = usize::try_from(long(&header, 8)?).ok()?;
+    let mut left = usize::try_from(long(&header, 8)?).ok()?;
     let (size, device_block) = (int(&header, 32)?, u64::from(int(&header, 36)?));
     let (mut place, start) = (long(&header, 24)?, long(&header, 64)?);
     if !(1..=BLOCK_BYTES_MAX).contains(&size) {
         return None;
     }
-    let mut ranges = Vec::new();
-    while ranges.len() < count {
+    while left > 0 {
         let block = part(undo, place.checked_mul(size.into())?, size as usize)?;
         if int(&block, 0)? != KEYS_MAGIC {
             return None;
         }
         place += 1;
         let keys = block.chunks_exact(KEY_BYTES).skip(1);
-        for key in keys.take(count - ranges.len()) {
+        for key in keys.take(left) {
             let (first, length) = (long(key, 0)?, int(key, 12)?);
             let first = first.checked_mul(device_block)?.checked_add(start)?;
-            ranges.push(first..first.checked_add(length.into())?);
+            let content = part(undo, place.checked_mul(size.into())?, length as usize)?;
+            found.record(first, &content);
+            left -= 1;
             place += u64::from(length.div_ceil(size));
         }
     }
-    Some(ranges)
+    Some(found)
 }
 
 fn part(file: &File, at: u64, len: usize) -> Option<Vec<u8>> {
@@ -103,10 +101,11 @@ mod tests {
         header
     }
 
-    fn read(bytes: &[u8]) -> WrittenRanges {
+    fn read(bytes: &[u8]) -> Option<Vec<std::ops::Range<u64>>> {
         let file = tempfile::tempfile().unwrap();
         file.write_all_at(bytes, 0).unwrap();
-        written_ranges(&file)
+        let undo = read_undo_log(&file, LayerUndo::default())?;
+        Some(undo.ranges().collect())
     }
 
     #[test]

@@ -3,15 +3,9 @@
 //! It is an image's last layer, but its content is the same in every rebake. If it is written to
 //! the disk before the final `copy` layers, that disk stays cached, and a rebake writes only them.
 
-use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode, UnpackedLayer};
-use oast_guest_protocol::layout::APP_FILE;
+use oast_disk::layer::{LayerEntry, LayerIndex, LayerNode};
 
 use crate::bake::disk::DiskInputs;
-
-/// Whether a layer is that of an `app`.
-pub(in crate::bake) fn is_app_layer(layer: &UnpackedLayer) -> bool {
-    layer.index.get(&APP_FILE[1..]).is_some()
-}
 
 /// Moves the last layer, that of `app`, to the index `place`, unless that would change any file.
 pub(in crate::bake) fn lower_app_layer(chain: &mut DiskInputs, place: usize) {

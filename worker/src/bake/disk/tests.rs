@@ -1,4 +1,5 @@
 mod imported;
+mod rebakes;
 
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::testing::have_program;
@@ -76,7 +77,7 @@ impl Bench {
         DiskInputs {
             anchor: 1,
             layers,
-            size: Some(130 << 20),
+            size: Some(136 << 20),
             boot: BootOrigin::Made(BootTools {
                 loader: BootLoader::Unified(self.write("stub", &fake_stub())),
                 busybox: self.write("busybox", b"#!/bin/false"),
@@ -142,7 +143,7 @@ fn a_disk_is_a_function_of_its_chain_whatever_the_cache_has() {
         ("without the application", bench.chain(vec![base])),
     ];
     let shared = bench.disks("shared", u64::MAX);
-    let mut seen = std::collections::BTreeMap::new();
+    let mut seen = BTreeMap::new();
     for (what, chain) in &chains {
         let made = shared.make(chain, &silent).unwrap();
         let alone = bench.disks(&format!("alone {what}"), u64::MAX);
@@ -283,7 +284,7 @@ fn a_disk_made_for_others_is_no_image_by_itself() {
 
     let chain = bench.chain(vec![bench.base()]);
     disks.prepare(&chain).unwrap();
-    let path = disks.paths(&chain).unwrap().remove(0);
+    let path = disks.path(disks.keys(&chain).unwrap()[0]);
     let file = File::options().write(true).open(&path).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &[0xff; 512], 1 << 20).unwrap();
     let made = disks.make(&chain, &silent).unwrap();
