@@ -335,6 +335,7 @@ mod tests {
         let step = StepRecord {
             title: "run make".into(),
             phase: StepPhase::Pending,
+            stage: None,
             reads: None,
         };
         task.steps = vec![step; steps];

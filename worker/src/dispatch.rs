@@ -75,6 +75,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 tree,
                 trust,
                 done,
+                done_in_stages,
                 image,
                 images,
                 no_cache,

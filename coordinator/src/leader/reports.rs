@@ -103,6 +103,7 @@ impl DecodedReport {
                 WorkOutput::Source(source) => source.pipeline.since(),
                 _ => 1,
             },
+            TaskReport::StepAbandoned { .. } => Feature::BuildStages.cluster_version(),
             TaskReport::ImagesResolved(_) => Feature::RegistryImages.cluster_version(),
             TaskReport::Finished(AttemptOutcome::Skipped {
                 starts: Some(starts),

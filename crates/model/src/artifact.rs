@@ -35,6 +35,7 @@ impl TaskReport {
             TaskReport::StepFinished { layer, .. } => vec![ArtifactRef::Layer(layer.manifest)],
             TaskReport::Finished(AttemptOutcome::Succeeded(output)) => output.artifacts(),
             TaskReport::StepStarted { .. }
+            | TaskReport::StepAbandoned { .. }
             | TaskReport::ImagesResolved(_)
             | TaskReport::Finished(_) => Vec::new(),
         }

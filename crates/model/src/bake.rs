@@ -96,7 +96,16 @@ pub struct BakedImage {
     pub ancestry: Option<Box<ImageAncestry>>,
 }
 
-/// The versions that an image was made from.
+impl BakedImage {
+    /// Its own layers, the base first, then those of the stages that it took files from.
+    pub fn source_layers(&self) -> impl Iterator<Item = &Digest> {
+        let ancestry = self.ancestry.iter();
+        let of_stages = ancestry.flat_map(|ancestry| &ancestry.stage_layers);
+        self.layers.iter().chain(of_stages)
+    }
+}
+
+/// The versions and stages that an image was made from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageAncestry {
     /// The version whose layers it continues.
@@ -106,6 +115,10 @@ pub struct ImageAncestry {
     /// replaced by its own parents.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub inputs: BTreeSet<VersionRef>,
+    /// The layers of the stages whose files reached it. Revoking one revokes the image, but the image
+    /// does not keep them in the store.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stage_layers: BTreeSet<Digest>,
 }
 
 impl ImageAncestry {

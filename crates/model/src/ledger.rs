@@ -71,6 +71,7 @@ mod secret_values;
 mod secrets;
 mod sharing;
 mod shell;
+mod step_order;
 mod store;
 mod team_names;
 mod team_start;

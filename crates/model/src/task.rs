@@ -16,7 +16,7 @@ use crate::feature::FeatureSet;
 use crate::fleet::{GateReading, VersionRef};
 use crate::ids::{LeaseToken, RolloutId, RunId, TaskId};
 use crate::names::{ChannelName, FleetName, InstanceName, SecretName, TeamName, WorkerName};
-use crate::pipeline::{BakeSpec, ImagePins, Pipeline, SecretRef, StartConditions};
+use crate::pipeline::{BakeSpec, ImagePins, Pipeline, SecretRef, StageName, StartConditions};
 use crate::reason::EndReason;
 use crate::release::{ReleaseRef, SettingsRevision};
 use crate::shared::SharedValue;
@@ -233,6 +233,19 @@ pub struct StepRecord {
     /// The version that the step starts from or copies from. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<VersionRef>,
+    /// The build stage that it belongs to; `None` for the image. Since cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stage: Option<StageName>,
+}
+
+impl StepRecord {
+    /// The layer of a finished step.
+    pub fn layer(&self) -> Option<&CachedLayer> {
+        match &self.phase {
+            StepPhase::Done { layer, .. } => Some(&**layer),
+            _ => None,
+        }
+    }
 }
 
 /// The phase of a step.
@@ -290,7 +303,7 @@ pub struct Task {
     pub priority: u8,
     /// Each lease it had, oldest first.
     pub attempts: Vec<AttemptRecord>,
-    /// A bake's steps, the base first.
+    /// A bake's steps by number: each stage's base and steps, then the image's.
     pub steps: Vec<StepRecord>,
     /// The reason for its outcome.
     pub reason: Option<EndReason>,
@@ -316,12 +329,19 @@ impl Task {
         matches!(self.phase, TaskPhase::Ended { .. })
     }
 
-    /// The finished steps, in order.
-    pub fn finished_layers(&self) -> impl Iterator<Item = &CachedLayer> {
-        self.steps.iter().map_while(|step| match &step.phase {
-            StepPhase::Done { layer, .. } => Some(&**layer),
-            _ => None,
-        })
+    /// The layers of all finished steps, in the order of their numbers.
+    pub fn finished_layers(&self) -> impl DoubleEndedIterator<Item = &CachedLayer> {
+        self.steps.iter().filter_map(StepRecord::layer)
+    }
+
+    /// The layers of the finished steps of one stage, or of the image, the base first.
+    pub fn finished_in<'t>(
+        &'t self,
+        stage: Option<&'t StageName>,
+    ) -> impl Iterator<Item = &'t CachedLayer> {
+        let own = self.steps.iter();
+        let own = own.filter(move |step| step.stage.as_ref() == stage);
+        own.map_while(StepRecord::layer)
     }
 }
 
@@ -425,6 +445,12 @@ pub enum TaskReport {
     /// A bake has resolved the tags of its registry images. Since
     /// [`crate::feature::Feature::RegistryImages`].
     ImagesResolved(ImagePins),
+    /// The worker has stopped a step that is not at fault, because another stage of the bake failed.
+    /// Since [`crate::feature::Feature::BuildStages`].
+    StepAbandoned {
+        /// The step's number.
+        step: u16,
+    },
 }
 
 /// How an attempt ended.

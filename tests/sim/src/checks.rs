@@ -79,6 +79,7 @@ pub fn detail(request: &CommandRequest, applied: &AppliedCommand) -> String {
             incarnation,
         } => format!("{worker} {incarnation}"),
         Command::Report { token, report } => match &**report {
+            TaskReport::StepAbandoned { step } => format!("{token} abandons step {step}"),
             TaskReport::StepStarted { step } => format!("{token} begins step {step}"),
             TaskReport::StepFinished { step, .. } => format!("{token} has done step {step}"),
             TaskReport::ImagesResolved(pins) => format!("{token} pins {} images", pins.len()),

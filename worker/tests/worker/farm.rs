@@ -179,6 +179,7 @@ impl Farm {
 
     pub fn bake(&self, source: &SourceOutput, done: Vec<CachedLayer>) -> TaskAssignment {
         self.assignment(WorkOrder::Bake {
+            done_in_stages: Default::default(),
             bake: Box::new(source.pipeline.bake.clone()),
             tree: source.tree,
             trust: TrustScope::Protected,

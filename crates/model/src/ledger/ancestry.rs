@@ -19,10 +19,12 @@ use crate::names::{ChannelName, ImageName, TeamName};
 use crate::pipeline::{BakeSpec, BaseImage};
 use crate::task::{NamedImage, StepPhase, Task, TaskKind, TaskOwner};
 
-/// The image that each step of a bake reads, the base first.
+/// The image that each base and step of a bake reads, by number.
 fn step_images(bake: &BakeSpec) -> impl Iterator<Item = Option<(&ImageName, &ChannelName)>> {
-    let copied = bake.steps.iter().map(|step| step.action.copied_image());
-    std::iter::once(bake.from.image()).chain(copied)
+    bake.chains().flat_map(|chain| {
+        let copied = chain.steps.iter().map(|step| step.action.copied_image());
+        std::iter::once(chain.from.image()).chain(copied)
+    })
 }
 
 /// Binds the unfinished steps of a bake that is being leased to the versions that they will read.
@@ -58,12 +60,23 @@ pub(super) fn of_bake(ledger: &Ledger, run: RunId, task: TaskId) -> Option<Image
     let bake = &ledger.runs.get(&run)?.pipeline.as_ref()?.bake;
     let steps = &ledger.tasks.get(&task)?.steps;
     let mut ancestry = ImageAncestry::default();
+    let (used, base) = (bake.used_stages(), bake.own_chain().first);
     for (position, (image, step)) in step_images(bake).zip(steps).enumerate() {
+        if let Some(stage) = &step.stage {
+            if !used.contains(stage) {
+                continue;
+            }
+            if let Some(layer) = step.layer() {
+                ancestry.stage_layers.insert(layer.manifest);
+                // A distribution's base has a lower layer that is no step.
+                ancestry.stage_layers.extend(layer.below);
+            }
+        }
         if image.is_none() {
             continue;
         }
         let version = step.reads.clone()?;
-        match position == 0 && matches!(bake.from, BaseImage::Image { .. }) {
+        match position == base && matches!(bake.from, BaseImage::Image { .. }) {
             true => ancestry.base = Some(version),
             false => drop(ancestry.inputs.insert(version)),
         }
@@ -95,6 +108,8 @@ pub(super) fn bypass(ledger: &mut Ledger, version: &VersionRef) {
         return;
     };
     let parents = ledger.parents_of(record);
+    let ancestry = record.image.ancestry.as_ref();
+    let stage_layers = ancestry.map(|own| own.stage_layers.clone());
     let children: Vec<VersionRef> = ledger.children_of(record).cloned().collect();
     for child in children {
         let child = ledger.versions.get_mut(&child).expect("found above");
@@ -102,6 +117,7 @@ pub(super) fn bypass(ledger: &mut Ledger, version: &VersionRef) {
             ancestry.base.take_if(|base| base == version);
             ancestry.inputs.remove(version);
             ancestry.inputs.extend(parents.iter().cloned());
+            ancestry.stage_layers.extend(stage_layers.iter().flatten());
         }
     }
 }

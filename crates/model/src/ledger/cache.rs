@@ -19,7 +19,7 @@ use crate::task::{StepPhase, StepRecord, TaskOwner};
 /// Maximum keys in one command.
 pub const FORGET_MAX: usize = 1024;
 
-/// The part of the layer cache that one lease may reuse. Steps count from the base, which is 0.
+/// The part of the layer cache that one lease may reuse. Steps have the numbers of their records.
 #[derive(Debug)]
 pub struct CacheView<'l> {
     ledger: &'l Ledger,
@@ -65,9 +65,9 @@ impl<'l> CacheView<'l> {
 
     /// Whether a step's layer was built on the cached layer of its parent key. If not, it stays
     /// private to its run, because combining the two would give an image that was never built.
-    fn has_parent_of(&self, step: usize, layer: &CachedLayer) -> bool {
+    fn has_parent_of(&self, step_below: usize, layer: &CachedLayer) -> bool {
         let parent = layer.parent;
-        let parent = parent.and_then(|parent| self.get(step.saturating_sub(1), &parent));
+        let parent = parent.and_then(|parent| self.get(step_below, &parent));
         match (parent, layer.below) {
             (Some(parent), Some(below)) => parent.manifest == below,
             _ => true,
@@ -125,11 +125,16 @@ pub(super) fn verified(
 ) -> CachedLayer {
     let recorded = cached.then(|| {
         let task = ledger.tasks.get(&lease.task);
-        let previous = task.and_then(|task| task.finished_layers().last());
+        // A setting repeats the previous layer, and a stage the last one of the stage below it.
+        let previous = task.into_iter().flat_map(|task| {
+            let has_stages = task.steps.iter().any(|step| step.stage.is_some());
+            let count = if has_stages { task.steps.len() } else { 1 };
+            task.finished_layers().rev().take(count)
+        });
         let own = ledger.cache_view(Some(lease)).get(step, &layer.key);
         // The top layer of a base image is in a section of that image's pipeline.
         let all = ledger.layers.iter().map(|(_, known)| known);
-        let mut recorded = previous.into_iter().chain(own).chain(all);
+        let mut recorded = previous.chain(own).chain(all);
         recorded.find(|known| known.key == layer.key && known.manifest == layer.manifest)
     });
     match recorded.flatten() {
@@ -144,38 +149,47 @@ pub(super) fn verified(
     }
 }
 
-/// Whether a layer was built on the last of `done`. A step that only changes settings repeats that
-/// layer instead, and adds nothing to the cache.
-fn continues(done: &[StepRecord], layer: &CachedLayer) -> bool {
-    match done.last().map(|step| &step.phase) {
-        Some(StepPhase::Done {
-            layer: previous, ..
-        }) => {
+/// Whether a layer was built on that of the previous step. A step that only changes settings repeats
+/// that layer instead, and adds nothing to the cache.
+fn continues(previous: Option<&StepRecord>, layer: &CachedLayer) -> bool {
+    match previous.and_then(StepRecord::layer) {
+        Some(previous) => {
             layer.parent == Some(previous.key)
                 && layer.below.is_none_or(|below| below == previous.manifest)
         }
-        _ => true,
+        None => true,
     }
 }
 
-/// The index under which the layer of the step after `done` enters the cache; None if it does not.
+/// The index under which the layer of one of `steps` enters the cache; None if it does not.
 /// The first layer of a key wins, unless its parent is no longer the cached one.
 pub(super) fn admit(
     ledger: &Ledger,
     run: RunId,
     reporter: Option<&WorkerName>,
-    done: &[StepRecord],
+    steps: &[StepRecord],
+    step: usize,
     layer: &CachedLayer,
 ) -> Option<Digest> {
     // A no-cache run builds on rebuilt parents, whose content may differ from the cached ones.
     let run = ledger.runs.get(&run).filter(|run| !run.no_cache)?;
-    if ledger.has(Feature::CacheSections) && !continues(done, layer) {
+    let previous = steps[..step].last();
+    let previous = previous.filter(|previous| previous.stage == steps[step].stage);
+    if ledger.has(Feature::CacheSections) && !continues(previous, layer) {
         return None;
     }
-    let mut view = ledger.cache_view_of(Some(run), reporter, done);
+    let chain = run
+        .pipeline
+        .as_ref()
+        .and_then(|own| own.bake.chain_at(step));
+    if previous.is_none() && chain.is_some_and(|chain| chain.from.stage().is_some()) {
+        // It repeats the last layer of the stage below.
+        return None;
+    }
+    let mut view = ledger.cache_view_of(Some(run), reporter, steps);
     view.is_private |= ledger.reservation(layer.worker.as_str()).is_some();
-    let step = done.len();
-    let fits = |layer| view.has_parent_of(step, layer);
+    let step_below = step - usize::from(previous.is_some());
+    let fits = |layer| view.has_parent_of(step_below, layer);
     let wanted = match view.get(step, &layer.key) {
         None if !ledger.has(Feature::LayerParents) => true,
         None => fits(layer),

@@ -11,7 +11,10 @@
 //! ```
 //!
 //! A section omits what does not change a key, such as titles and timeouts. Otherwise equal keys
-//! would miss each other.
+//! would miss each other. It also omits the stages that a step copies from, because the key holds
+//! the copied content.
+
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
@@ -20,7 +23,9 @@ use super::{Ledger, Run};
 use crate::bake::TrustScope;
 use crate::codec;
 use crate::digest::Digest;
-use crate::pipeline::{BakeSpec, BaseImage, CopySource, FilePlace, StepAction, StepEnvironment};
+use crate::pipeline::{
+    BakeSpec, BaseImage, CopySource, FilePlace, StageName, StepAction, StepChain, StepEnvironment,
+};
 use crate::units::TimeSpan;
 
 const SECTION_BYTES: usize = 16;
@@ -61,6 +66,7 @@ impl StepSections {
 }
 
 /// A base and the steps on it, up to one of them.
+#[derive(Clone, Copy)]
 struct StepPrefix {
     digest: Digest,
     /// One of them uses the team's files, images, secrets or step caches.
@@ -80,7 +86,7 @@ fn hash(inputs: &impl Serialize) -> Digest {
     Digest::of(&codec::encode(inputs))
 }
 
-/// The sections of each step of a run's bake, the base first. A step that only changes settings has
+/// The sections of each step of a run's bake, by number. A step that only changes settings has
 /// those of the step before it.
 pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
     let Some(pipeline) = &run.pipeline else {
@@ -89,45 +95,64 @@ pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
     let (bake, trust) = (&pipeline.bake, trust_of(ledger, run));
     let owner = ledger.cache_owner(&run.team);
     let limited = ledger.limited_secrets(run, bake);
-    let (mut environment, fresh) = (StepEnvironment::initial(bake), StepEnvironment::fresh());
-    let mut prefix = base(bake, &trust);
-    let mut sections = prefix.sections(&owner);
-    let mut all = vec![sections];
-    for step in &bake.steps {
-        let action = &step.action;
-        if !action.is_setting() {
-            let runs_commands = matches!(action, StepAction::Run(_) | StepAction::Ansible(_));
-            let seen = match runs_commands && step.policy.is_none() {
-                true => &environment,
-                false => &fresh,
-            };
-            let secrets = action.secrets().iter();
-            let limits: Vec<_> = secrets.map(|used| limited.get(&used.name)).collect();
-            let settings = (&seen.env, &seen.workdir, &seen.user);
-            prefix = StepPrefix {
-                digest: hash(&(prefix.digest, &trust, essence(action), settings, limits)),
-                has_team_data: prefix.has_team_data
-                    || trust != TrustScope::Protected
-                    || uses_team_data(action),
-            };
-            sections = prefix.sections(&owner);
-        }
-        environment.set(action);
+    let fresh = StepEnvironment::fresh();
+    let mut all = Vec::new();
+    // What a stage hands to those that start from it.
+    let mut ends: BTreeMap<&StageName, (StepPrefix, StepEnvironment)> = BTreeMap::new();
+    for chain in bake.chains() {
+        let inherited = chain
+            .from
+            .stage()
+            .and_then(|stage| ends.get(stage))
+            .cloned();
+        let (mut prefix, mut environment) =
+            inherited.unwrap_or_else(|| (base(bake, chain, &trust), fresh.clone()));
+        environment.env.extend(chain.env.clone());
+        let mut sections = prefix.sections(&owner);
         all.push(sections);
+        for step in chain.steps {
+            let action = &step.action;
+            if !action.is_setting() {
+                let runs_commands = matches!(action, StepAction::Run(_) | StepAction::Ansible(_));
+                let seen = match runs_commands && step.policy.is_none() {
+                    true => &environment,
+                    false => &fresh,
+                };
+                let secrets = action.secrets().iter();
+                let limits: Vec<_> = secrets.map(|used| limited.get(&used.name)).collect();
+                let settings = (&seen.env, &seen.workdir, &seen.user);
+                prefix = StepPrefix {
+                    digest: hash(&(prefix.digest, &trust, essence(action), settings, limits)),
+                    has_team_data: prefix.has_team_data
+                        || trust != TrustScope::Protected
+                        || uses_team_data(action),
+                };
+                sections = prefix.sections(&owner);
+            }
+            environment.set(action);
+            all.push(sections);
+        }
+        ends.extend(chain.stage.map(|stage| (stage, (prefix, environment))));
     }
     all
 }
 
-fn base(bake: &BakeSpec, trust: &TrustScope) -> StepPrefix {
-    let (source, has_team_data) = match &bake.from {
+fn base(bake: &BakeSpec, chain: StepChain<'_>, trust: &TrustScope) -> StepPrefix {
+    let (source, has_team_data) = match chain.from {
         BaseImage::Distribution { .. } => {
-            let mirror = bake.mirror.as_ref().map(|mirror| (&mirror.url, trust));
-            let source = hash(&(&bake.from, &bake.packages, &bake.sources, mirror));
+            let mirror = bake.mirror.as_ref();
+            let mirror = mirror.filter(|_| bake.lends_mirror_to(chain.from));
+            let mirror = mirror.map(|mirror| (&mirror.url, trust));
+            let sources = bake.sources_for(chain.from);
+            let mut source = hash(&(chain.from, chain.packages, sources, mirror));
+            if chain.stage.is_some() {
+                source = hash(&(source, "without kernel"));
+            }
             (source, mirror.is_some() && *trust != TrustScope::Protected)
         }
         BaseImage::File(file) => match &file.place {
             FilePlace::Url { checksum, .. } => (hash(&(file.format, checksum)), false),
-            _ => (hash(&bake.from.to_string()), true),
+            _ => (hash(&chain.from.to_string()), true),
         },
         BaseImage::Azure(image) => (hash(image), false),
         // Two channels may point to the same version.
@@ -137,7 +162,8 @@ fn base(bake: &BakeSpec, trust: &TrustScope) -> StepPrefix {
             let repository = image.parse().ok().map(|name| (name.host, name.repository));
             (hash(&repository), true)
         }
-        BaseImage::Template => (hash(&bake.from), true),
+        BaseImage::Scratch => (hash(chain.from), false),
+        BaseImage::Template | BaseImage::Stage(_) => (hash(chain.from), true),
     };
     StepPrefix {
         digest: hash(&(bake.arch, source)),
@@ -171,5 +197,7 @@ fn uses_team_data(action: &StepAction) -> bool {
         StepAction::Copy(copy) => matches!(copy.source, CopySource::Image { .. }),
         _ => false,
     };
-    own || !action.secrets().is_empty() || !action.sources().is_empty()
+    own || !action.stages().is_empty()
+        || !action.secrets().is_empty()
+        || !action.sources().is_empty()
 }

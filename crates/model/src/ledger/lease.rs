@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, batch, cache, execution,
-    reference, removed, reserved, revoke, run, teardown, unpublish, unreleased,
+    reference, removed, reserved, revoke, run, step_order, teardown, unpublish, unreleased,
 };
 use crate::feature::Feature;
 use crate::ids::{LeaseToken, RunId, TaskId};
@@ -228,6 +228,7 @@ pub(super) fn report(
     }
     match report {
         TaskReport::StepStarted { step } => step_started(ledger, cx, token, lease.task, step),
+        TaskReport::StepAbandoned { step } => step_abandoned(ledger, cx, token, lease.task, step),
         TaskReport::StepFinished {
             step,
             layer,
@@ -295,6 +296,30 @@ fn step_started(
     Ok(CommandReply::Done)
 }
 
+/// Keeps a step that was stopped for another stage's failure from being shown as failed.
+fn step_abandoned(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    token: LeaseToken,
+    id: TaskId,
+    step: u16,
+) -> Result<CommandReply, CommandRejection> {
+    let task = ledger.tasks.get(&id).expect("a live lease has a task");
+    let phase = task.steps.get(usize::from(step)).map(|step| &step.phase);
+    let is_running = matches!(phase, Some(StepPhase::Running { token: own, .. }) if *own == token);
+    if !is_running || !ledger.has(Feature::BuildStages) {
+        return Err(CommandRejection::WrongState(format!(
+            "step {step} of task {id} is not running"
+        )));
+    }
+    let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
+    // Running => Pending
+    task.steps[usize::from(step)].phase = StepPhase::Pending;
+    let owner = task.owner.clone();
+    touch(ledger, cx, &owner);
+    Ok(CommandReply::Done)
+}
+
 /// Handles a report of a revoked layer, which the worker either rebuilt identically or reused
 /// unknowingly. Later steps would build on it, so the attempt ends and a new one starts below it.
 /// Returns [`CommandReply::Unchanged`], because the step is not finished.
@@ -324,22 +349,29 @@ fn step_finished(
 ) -> Result<CommandReply, CommandRejection> {
     let id = lease.task;
     let task = ledger.tasks.get(&id).expect("a live lease has a task");
-    let next = task.finished_layers().count();
-    if usize::from(step) != next || next >= task.steps.len() {
+    let number = usize::from(step);
+    let mut next = step_order::next_in_chain(&task.steps, number);
+    if next == number
+        && let Some(bake) = step_order::recipe_of(ledger, task)
+        && let Some(earlier) = step_order::unfinished_prerequisite(bake, &task.steps, number)
+    {
+        next = step_order::next_in_chain(&task.steps, earlier);
+    }
+    if number != next || next >= task.steps.len() {
         return Err(CommandRejection::WrongState(format!(
             "step {step} of task {id} cannot finish now, step {next} is next"
         )));
     }
     let owner = task.owner.clone();
-    let (reporter, done) = (Some(&lease.worker), &task.steps[..next]);
+    let reporter = Some(&lease.worker);
     if let (StepPhase::Done { layer, .. }, TaskOwner::Run(run)) = (&phase, &owner)
-        && let Some(index) = cache::admit(ledger, *run, reporter, done, layer)
+        && let Some(index) = cache::admit(ledger, *run, reporter, &task.steps, number, layer)
     {
         ledger.layers.insert(index, (**layer).clone());
     }
     // Running => Done
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
-    task.steps[usize::from(step)].phase = phase;
+    task.steps[number].phase = phase;
     touch(ledger, cx, &owner);
     Ok(CommandReply::Done)
 }

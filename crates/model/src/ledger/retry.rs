@@ -13,7 +13,7 @@ use crate::ids::RunId;
 use crate::pipeline::{ImagePins, Pipeline};
 use crate::principal::{AccessVerb, Principal};
 use crate::shared::SharedValue;
-use crate::task::{EndStatus, StepPhase, StepRecord, TaskKind};
+use crate::task::{EndStatus, StepRecord, TaskKind};
 
 /// A new run that reuses an earlier run's results.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct RetryRun {
     /// The earlier run's source, if it was read.
     #[serde(default)]
     pub source: Option<RetrySource>,
-    /// The finished steps that are reused, in order.
+    /// The earlier steps by number, up to the last that is reused. Only finished ones are.
     #[serde(default)]
     pub steps: Vec<StepRecord>,
     /// The earlier run's image, if only the later phases are repeated.
@@ -87,8 +87,8 @@ pub enum RetryProblem {
 }
 
 impl RetryRun {
-    /// Builds the retry of a finished run. `from` is a step's title or its number, counted from 1
-    /// without the base. `None` retries from the failure.
+    /// Builds the retry of a finished run. `from` is a step's title or its number; steps
+    /// that do not follow it are kept. `None` retries from the failure.
     ///
     /// # Errors
     /// [`RetryProblem`], to return to the caller.
@@ -104,7 +104,9 @@ impl RetryRun {
         match from {
             Some(step) => {
                 let first = resolve_step(run, &steps, step)?;
-                steps.truncate(first);
+                if let Some(pipeline) = &old.pipeline {
+                    super::step_order::reopen(&pipeline.bake, &mut steps, [first].into());
+                }
             }
             None if old.complete_version().is_some() => {
                 return Err(RetryProblem::Published { run });
@@ -112,11 +114,8 @@ impl RetryRun {
             None if ending != EndStatus::Succeeded => baked = old.image().cloned().map(Box::new),
             None => {}
         }
-        let done = steps
-            .iter()
-            .take_while(|step| matches!(step.phase, StepPhase::Done { .. }))
-            .count();
-        steps.truncate(done);
+        let last = steps.iter().rposition(|step| step.layer().is_some());
+        steps.truncate(last.map_or(0, |last| last + 1));
         let source = old.tree().zip(old.pipeline.clone());
         let source = source.map(|(tree, pipeline)| RetrySource {
             tree,

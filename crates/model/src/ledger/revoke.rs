@@ -10,13 +10,17 @@
 //!
 //! A layer is revoked by content address, so a rebuild under the same key is valid if its content
 //! differs. The record is permanent: a worker that was offline learns of it when it reports the
-//! layer. Versions that copied files from a marked version are marked too.
+//! layer. Versions that copied files from a marked version are marked too, and so are those that
+//! took files from a stage with a revoked layer. The copy's own layer stays cached: its key is the
+//! copied content, so a rebuilt stage reuses it only if it yields the same files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, lease, run};
+use super::{
+    ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, lease, run, step_order,
+};
 use crate::bake::{BakedImage, CachedLayer};
 use crate::digest::Digest;
 use crate::feature::Feature;
@@ -24,7 +28,7 @@ use crate::fleet::VersionRef;
 use crate::ids::{RunId, TaskId};
 use crate::names::TeamName;
 use crate::principal::{AccessVerb, Principal};
-use crate::task::{EndStatus, StepPhase, TaskKind, TaskOwner};
+use crate::task::{EndStatus, StepRecord, TaskKind, TaskOwner};
 use crate::time::Timestamp;
 
 /// The details of a revocation.
@@ -44,10 +48,10 @@ pub struct Revocation {
 }
 
 impl Ledger {
-    /// The lowest revoked layer of an image, with its revocation.
-    pub fn revoked_below(&self, layers: &[Digest]) -> Option<(Digest, &Revocation)> {
-        let mut found = layers
-            .iter()
+    /// The lowest revoked layer of an image or of its stages, with its revocation.
+    pub fn revoked_layer_of(&self, image: &BakedImage) -> Option<(Digest, &Revocation)> {
+        let mut found = image
+            .source_layers()
             .filter_map(|layer| Some((*layer, self.revoked.get(layer)?)));
         found.next()
     }
@@ -71,7 +75,7 @@ impl Ledger {
             .iter()
             .map(|(_, record)| record)
             .filter(|version| version.revoked.is_none());
-        let published = clean.flat_map(|version| version.image.layers.iter().copied());
+        let published = clean.flat_map(|version| version.image.source_layers().copied());
         let used = known.chain(done).chain(published);
         used.filter(|layer| self.revoked.contains(layer)).collect()
     }
@@ -79,7 +83,7 @@ impl Ledger {
 
 /// Explains why an image cannot be used; None if it can.
 pub(super) fn problem(ledger: &Ledger, team: &TeamName, image: &BakedImage) -> Option<String> {
-    match ledger.revoked_below(&image.layers) {
+    match ledger.revoked_layer_of(image) {
         Some((layer, revocation)) => Some(revocation_message(layer, revocation)),
         None => ancestry::revoked_parent(ledger, team, image),
     }
@@ -167,7 +171,7 @@ fn mark_versions(ledger: &mut Ledger, all: &BTreeMap<Digest, Digest>) -> Vec<Ver
         .map(|(_, record)| record)
         .filter(|version| version.revoked.is_none())
         .filter_map(|version| {
-            let mut layers = version.image.layers.iter();
+            let mut layers = version.image.source_layers();
             let lowest = layers.find(|layer| all.contains_key(*layer))?;
             Some((version.version.clone(), *lowest))
         })
@@ -188,7 +192,7 @@ fn mark_versions(ledger: &mut Ledger, all: &BTreeMap<Digest, Digest>) -> Vec<Ver
 fn mark_copies(ledger: &mut Ledger, all: &BTreeMap<Digest, Digest>) -> Vec<VersionRef> {
     let mut copies: BTreeMap<VersionRef, Digest> = BTreeMap::new();
     for (version, record) in ledger.versions.iter() {
-        let mut layers = record.image.layers.iter();
+        let mut layers = record.image.source_layers();
         if let Some(layer) = layers.find(|layer| all.contains_key(*layer)) {
             for descendant in ledger.recorded_descendants(version) {
                 copies.entry(descendant).or_insert(*layer);
@@ -213,24 +217,28 @@ fn restart_bakes(
     cx: &ApplyContext,
     all: &BTreeMap<Digest, Digest>,
 ) -> BTreeSet<RunId> {
-    let hit: Vec<(TaskId, usize)> = ledger
+    let hit: Vec<(TaskId, Vec<StepRecord>)> = ledger
         .tasks
         .iter()
         .map(|(_, record)| record)
         .filter(|task| task.kind == TaskKind::Bake && !task.ended())
         .filter_map(|task| {
-            let mut layers = task.finished_layers();
-            let first = layers.position(|layer| all.contains_key(&layer.manifest))?;
-            Some((task.id, first))
+            let is_revoked = |step: &StepRecord| {
+                step.layer()
+                    .is_some_and(|layer| all.contains_key(&layer.manifest))
+            };
+            let numbers = (0..task.steps.len()).filter(|number| is_revoked(&task.steps[*number]));
+            let numbers: BTreeSet<usize> = numbers.collect();
+            let bake = step_order::recipe_of(ledger, task).filter(|_| !numbers.is_empty())?;
+            let mut steps = task.steps.clone();
+            step_order::reopen(bake, &mut steps, numbers);
+            Some((task.id, steps))
         })
         .collect();
     let mut runs = BTreeSet::new();
-    for (id, first) in hit {
+    for (id, steps) in hit {
         let task = ledger.tasks.get_mut(&id).expect("found above");
-        for step in &mut task.steps[first..] {
-            // Done => Pending: the step is rebuilt.
-            step.phase = StepPhase::Pending;
-        }
+        task.steps = steps;
         if let TaskOwner::Run(run) = task.owner {
             runs.insert(run);
         }
@@ -324,7 +332,7 @@ impl LayerGraph {
                 .filter_map(run::Run::image),
         );
         for image in images {
-            for layer in &image.layers {
+            for layer in image.source_layers() {
                 known.above.entry(*layer).or_default();
             }
             for pair in image.layers.windows(2) {

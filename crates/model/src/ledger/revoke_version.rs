@@ -204,7 +204,7 @@ fn named(ledger: &Ledger, revocation: &Revocation) -> Option<VersionRef> {
 fn inherited_revocation(ledger: &Ledger, version: &VersionRef) -> Option<Revocation> {
     let known = ledger.versions.get(version)?;
     let layers = &known.image.layers;
-    if let Some((_, revocation)) = ledger.revoked_below(layers) {
+    if let Some((_, revocation)) = ledger.revoked_layer_of(&known.image) {
         return Some(revocation.clone());
     }
     if ledger.has(Feature::RecordedAncestry) {
@@ -232,7 +232,7 @@ fn revoked_ancestor<'l>(
             let record = ledger.versions.get(&other)?;
             let own = record.revoked.as_ref();
             let own = own.filter(|own| named(ledger, own).as_ref() == Some(&other));
-            let of_layer = ledger.revoked_below(&record.image.layers);
+            let of_layer = ledger.revoked_layer_of(&record.image);
             let revocation = own.or_else(|| of_layer.map(|(_, revocation)| revocation))?;
             Some((other, revocation))
         })
@@ -321,7 +321,7 @@ pub(super) fn restore(
     let Some(revocation) = known.revoked.clone() else {
         return Ok(CommandReply::Unchanged);
     };
-    if let Some((layer, _)) = ledger.revoked_below(&known.image.layers) {
+    if let Some((layer, _)) = ledger.revoked_layer_of(&known.image) {
         return Err(CommandRejection::Forbidden(format!(
             // Stored text: replicas of all versions must produce the same bytes.
             "layer {} of {version} is revoked, and that is for ever: bake it again",

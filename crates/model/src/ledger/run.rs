@@ -331,6 +331,7 @@ pub(super) fn start_retry(
         return id;
     };
     let mut steps = bake_steps(&source.pipeline);
+    let pipeline = source.pipeline.clone();
     let run = set_source(ledger, id, source.tree, source.pipeline);
     run.subject = source.subject;
     run.author = source.author;
@@ -361,11 +362,13 @@ pub(super) fn start_retry(
             };
             if revoke::refusal(ledger, &layer).is_some()
                 || done.reads.as_ref().is_some_and(is_unusable)
+                || super::step_order::unfinished_prerequisite(&pipeline.bake, &steps, place)
+                    .is_some()
             {
-                break;
+                continue;
             }
             steps[place].reads = done.reads;
-            if let Some(index) = cache::admit(ledger, id, None, &steps[..place], &layer) {
+            if let Some(index) = cache::admit(ledger, id, None, &steps, place, &layer) {
                 ledger.layers.insert(index, (*layer).clone());
             }
             steps[place].phase = StepPhase::Done {

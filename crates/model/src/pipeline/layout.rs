@@ -185,6 +185,7 @@ impl BakeSpec {
             from: chain.from.clone(),
             engine: BakeEngine::Disk,
             packages: chain.packages.to_vec(),
+            sources: self.sources_for(chain.from).to_vec(),
             env,
             steps: chain.steps.to_vec(),
             stages: Vec::new(),
@@ -201,10 +202,15 @@ impl BakeSpec {
         if !self.lends_mirror_to(chain.from) {
             recipe.mirror = None;
         }
-        if self.from != *chain.from {
-            recipe.sources.clear();
-        }
         Some(recipe)
+    }
+
+    /// The package sources of a base. Those of the image apply only to the same release.
+    pub fn sources_for(&self, from: &BaseImage) -> &[String] {
+        match self.from == *self.root_base(from) {
+            true => &self.sources,
+            false => &[],
+        }
     }
 
     /// Whether a base takes its packages from `mirror`, which holds the image's distribution.

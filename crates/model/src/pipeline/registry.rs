@@ -127,7 +127,7 @@ pub(super) fn check_registry_host(reader: &mut DocumentReader, key: &YamlKey, _:
 impl BakeSpec {
     /// The registry images that the bake starts from. One that is named twice appears twice.
     pub fn registry_images(&self) -> Vec<&RegistryImage> {
-        let bases = std::iter::once(&self.from);
+        let bases = self.bases();
         let images = bases.filter_map(|base| match base {
             BaseImage::Registry(image) => Some(image),
             _ => None,

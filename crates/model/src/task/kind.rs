@@ -23,7 +23,7 @@ use crate::digest::Digest;
 use crate::feature::Feature;
 use crate::fleet::DeployImage;
 use crate::names::{ImageName, RegionName, SecretName, TeamName};
-use crate::pipeline::{BakeSpec, BootTest, ImagePins, RolloutGate, TestSpec};
+use crate::pipeline::{BakeSpec, BootTest, ImagePins, RolloutGate, StageName, TestSpec};
 use crate::release::ReleaseSettings;
 use crate::resource;
 use crate::units::TimeSpan;
@@ -316,8 +316,11 @@ pub enum WorkOrder {
         tree: Digest,
         /// The trust scope of the resulting layers.
         trust: TrustScope,
-        /// Layers of the steps that are done.
+        /// Layers of the image's steps that are done.
         done: Vec<CachedLayer>,
+        /// Layers of the steps that are done, for each stage that has any.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        done_in_stages: BTreeMap<StageName, Vec<CachedLayer>>,
         /// Name for messages: the image that will be published.
         image: String,
         /// The recipe's images, resolved from their current channels. Missing images are omitted.
@@ -467,8 +470,14 @@ impl WorkOrder {
                 RunOrigin::Upload { tree, .. } => vec![ArtifactRef::Tree(*tree)],
                 RunOrigin::Git { .. } => Vec::new(),
             },
-            WorkOrder::Bake { tree, done, .. } => {
-                let layers = done.iter().map(|layer| ArtifactRef::Layer(layer.manifest));
+            WorkOrder::Bake {
+                tree,
+                done,
+                done_in_stages,
+                ..
+            } => {
+                let layers = done.iter().chain(done_in_stages.values().flatten());
+                let layers = layers.map(|layer| ArtifactRef::Layer(layer.manifest));
                 layers.chain([ArtifactRef::Tree(*tree)]).collect()
             }
             WorkOrder::Test { image, .. } | WorkOrder::Publish { image, .. } => {

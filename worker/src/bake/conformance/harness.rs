@@ -205,6 +205,7 @@ where
         while let Some(report) = outbox.take_due(0, Duration::ZERO).pop() {
             outbox.settle(report.number, false);
             match TaskReport::unpack(&report.body).expect("a report of this version") {
+                TaskReport::StepAbandoned { step } => bake.started.retain(|own| *own != step),
                 TaskReport::StepStarted { step } => bake.started.push(step),
                 TaskReport::StepFinished {
                     step,

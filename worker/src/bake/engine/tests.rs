@@ -429,6 +429,7 @@ impl Place {
             cache_owner: None,
             team: "shop".parse().unwrap(),
             work: WorkOrder::Bake {
+                done_in_stages: Default::default(),
                 bake: Box::new(self.baker.request.bake.clone()),
                 tree: self.baker.request.tree,
                 trust: self.baker.request.trust.clone(),

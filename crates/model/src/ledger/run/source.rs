@@ -183,19 +183,17 @@ pub(in crate::ledger) fn resume_after_dependency(
     supersede(ledger, cx, id);
 }
 
-/// The base, then one step for each of the pipeline's.
+/// A record for each base and step of the pipeline, by number.
 pub(super) fn bake_steps(pipeline: &Pipeline) -> Vec<StepRecord> {
-    let base = StepRecord {
-        title: format!("base {}", pipeline.bake.from),
-        phase: StepPhase::Pending,
-        reads: None,
-    };
-    let own = pipeline.bake.steps.iter().map(|step| StepRecord {
-        title: step.title(),
-        phase: StepPhase::Pending,
-        reads: None,
+    let records = pipeline.bake.chains().flat_map(|chain| {
+        chain.numbers().map(move |number| StepRecord {
+            title: chain.title(number),
+            phase: StepPhase::Pending,
+            reads: None,
+            stage: chain.stage.cloned(),
+        })
     });
-    std::iter::once(base).chain(own).collect()
+    records.collect()
 }
 
 /// Records the pipeline's automatic triggers (schedule and base image), which apply until the
