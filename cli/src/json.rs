@@ -96,7 +96,7 @@ shapes! {
     }
     Image {
         name: String, team: String, channels: BTreeMap<String, u32>, versions: Vec<ImageVersion>,
-        version_count: u32,
+        version_count: u32, read_only: bool, shared_with_all: bool, shared_with: Vec<String>,
     }
     ImageVersion {
         version: String, team: String, base: String, arch: String, digest: String, disk_size: u64,
@@ -106,6 +106,7 @@ shapes! {
         source: String,
         agent: String,
         missing_replica: String,
+        read_only: bool,
     }
     Revocation { layer: String, reason: String, by: String, at_ms: u64 }
     Package { name: String, version: String, arch: String }
@@ -196,8 +197,15 @@ shapes! {
     PlannedBatch { kind: String, instances: Vec<String>, soak_ms: u64, wave: u32 }
     FreezeResponse { changed: bool }
     MoveChannelResponse { version: String, fleets: Vec<String>, warnings: Vec<String> }
-    RevokeVersionResponse { versions: Vec<String>, fleets: Vec<AffectedFleet> }
-    AffectedFleet { fleet: String, instances: Vec<String>, back_to: String }
+    RevokeVersionResponse {
+        versions: Vec<String>, fleets: Vec<AffectedFleet>, other_teams: Vec<String>,
+    }
+    AffectedFleet { fleet: String, instances: Vec<String>, back_to: String, other_team: String }
+    ImageSharing { image: String, all: bool, teams: Vec<String> }
+    ImageUsage { image: String, fleets: Vec<FleetUsage> }
+    FleetUsage {
+        fleet: String, team: String, version: String, state: String, instances: u32, observed: bool,
+    }
     Expiry {
         image: String, keep: u32, set_by: String, versions: Vec<VersionExpiry>,
         removals: Vec<GalleryRemoval>,

@@ -44,6 +44,7 @@ mod revoke;
 mod rollout_control;
 mod runs;
 mod scaling;
+mod sharing;
 mod shell;
 mod sign_in;
 mod store;

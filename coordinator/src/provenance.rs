@@ -103,7 +103,11 @@ impl ProvenanceSigner {
         }
         let mut dependencies = case.dependencies;
         for (place, (address, known)) in (1..).zip(case.layers) {
-            dependencies.push(self.layer(place, address, known)?);
+            let mut layer = self.layer(place, address, known)?;
+            if place <= case.shared_layers {
+                layer.annotations.remove("inputs");
+            }
+            dependencies.push(layer);
         }
         let statement = ProvenanceStatement::new(
             subject,
@@ -172,6 +176,8 @@ pub struct BakeFacts {
     dependencies: Vec<ResourceDescriptor>,
     /// Addresses of the image's layers, the base first, with their records.
     layers: Vec<(Digest, Option<CachedLayer>)>,
+    /// How many of them another team has built, whose inputs are private.
+    shared_layers: usize,
     details: RunDetails,
 }
 
@@ -259,6 +265,7 @@ pub fn bake_facts(
             .collect(),
         dependencies,
         layers: layers.collect(),
+        shared_layers: ledger.shared_layer_count(task, image),
         details: RunDetails {
             builder: BuilderIdentity {
                 id: format!("oast://{farm}"),
@@ -324,6 +331,7 @@ mod tests {
             internal: BTreeMap::new(),
             dependencies: vec![ResourceDescriptor::new("source", "gitCommit", "ab")],
             layers,
+            shared_layers: 0,
             details: RunDetails {
                 builder: BuilderIdentity {
                     id: "oast://acme".into(),

@@ -39,6 +39,7 @@ mod run;
 mod runs;
 mod scaling;
 mod session;
+mod sharing;
 #[cfg(test)]
 pub(crate) mod tests;
 mod version;

@@ -20,6 +20,7 @@ mod expiry;
 mod export;
 mod lint;
 mod proof;
+mod share;
 mod subject;
 
 pub use expiry::await_removal;
@@ -106,6 +107,12 @@ enum ImageCommand {
     Delete(channel::DeleteImageArgs),
     /// Show which versions expire and why the others are kept
     Expiry(expiry::ExpiryArgs),
+    /// Let other teams build on an image, read-only
+    Share(share::ShareImageArgs),
+    /// Stop sharing an image; versions that were built on it stay
+    Unshare(share::UnshareImageArgs),
+    /// List the fleets that run an image or build on it, and whether their version is current
+    Usage(share::ImageUsageArgs),
     /// Compare the packages, files and sizes of two images
     Diff(diff::DiffArgs),
     /// Check an image against a cloud's requirements
@@ -178,6 +185,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             ImageCommand::Instances(args) => channel::instances(args).await,
             ImageCommand::Delete(args) => channel::delete(args).await,
             ImageCommand::Expiry(args) => expiry::run(args).await,
+            ImageCommand::Share(args) => share::share(args).await,
+            ImageCommand::Unshare(args) => share::unshare(args).await,
+            ImageCommand::Usage(args) => share::usage(args).await,
             ImageCommand::Diff(args) => diff::run(args).await,
             ImageCommand::Lint(args) => lint::run(args).await,
             ImageCommand::Export {
@@ -349,6 +359,12 @@ pub async fn list(
                     count(hidden, "older version")
                 );
             }
+            for image in images {
+                let (all, teams) = (image.shared_with_all, &image.shared_with);
+                if all || !teams.is_empty() {
+                    text.push_str(&share::describe_grants(&image.name, all, teams));
+                }
+            }
             text
         },
     )?;
@@ -429,6 +445,8 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
             "Provenance",
             if version.provenance {
                 "signed".to_owned()
+            } else if version.read_only {
+                "visible only to its team".to_owned()
             } else {
                 "none".to_owned()
             },

@@ -1,5 +1,7 @@
 //! Channels, revocation and deletion of versions, and the instances that run each version.
 
+use std::collections::BTreeSet;
+
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ledger::{Command, CommandReply, FleetRecord, Ledger, ScopedKind};
@@ -10,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
 use super::runs::{parse, reason, request_id, request_id_reused};
-use super::{ApiService, expiry, images, status};
+use super::{ApiService, expiry, images, sharing, status};
 
 impl ApiService {
     /// Points a channel to a version.
@@ -23,6 +25,7 @@ impl ApiService {
         let image: ImageName = parse("image", &asked.image)?;
         let channel: ChannelName = parse("channel", &asked.channel)?;
         let view = self.farm.read().await?;
+        sharing::refuse_guest(&view, &asked.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
         let command = Command::MoveChannel {
             image: image.clone(),
@@ -76,14 +79,20 @@ impl ApiService {
         let view = self.farm.read().await?;
         let fleets = match asked.restore {
             true => Vec::new(),
-            false => {
-                self.fleets_running(&view, &view.descendants(&version), caller)
-                    .0
-            }
+            false => self.fleets_built_on(&view, &version, caller).0,
         };
+        let (mut visible, mut other_teams) = (Vec::new(), BTreeSet::new());
+        for record in versions.iter().filter_map(|hit| view.versions().get(hit)) {
+            if caller.can_view(&record.team) {
+                visible.push(record.version.to_string());
+            } else if view.has(Feature::SharedImages) {
+                other_teams.insert(record.team.to_string());
+            }
+        }
         Ok(v1::RevokeVersionResponse {
-            versions: versions.iter().map(ToString::to_string).collect(),
+            versions: visible,
             fleets,
+            other_teams: other_teams.into_iter().collect(),
         })
     }
 
@@ -95,8 +104,8 @@ impl ApiService {
         asked: &v1::FindInstancesRequest,
     ) -> Result<v1::FindInstancesResponse, Status> {
         let view = self.farm.read().await?;
-        let version = &images::find(&view, &asked.version, caller)?.version;
-        let (fleets, unseen) = self.fleets_running(&view, &view.descendants(version), caller);
+        let version = &sharing::find_readable(&view, &asked.version, caller)?.version;
+        let (fleets, unseen) = self.fleets_built_on(&view, version, caller);
         Ok(v1::FindInstancesResponse { fleets, unseen })
     }
 
@@ -114,7 +123,8 @@ impl ApiService {
             Err(missing) => expiry::find_removal(&view, caller, &asked.version).ok_or(missing)?,
         };
         // Deployments made outside the farm appear in no record.
-        let (running, _) = self.fleets_running(&view, std::slice::from_ref(&version), caller);
+        let (running, _) =
+            self.fleets_running(&view, std::slice::from_ref(&version), caller, false);
         if let Some(fleet) = running.iter().find(|fleet| !fleet.instances.is_empty()) {
             let message = format!("{version} is kept: fleet `{}` runs it", fleet.fleet);
             return Err(status::error(
@@ -165,6 +175,7 @@ impl ApiService {
         let image: ImageName = parse("image", &asked.image)?;
         let channel: ChannelName = parse("channel", &asked.channel)?;
         let view = self.farm.read().await?;
+        sharing::refuse_guest(&view, &asked.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
         // The ledger checks this too, but only once the cluster version allows the command.
         if let Some(team) = view.owner_of(ScopedKind::Image, image.as_str()) {
@@ -178,6 +189,20 @@ impl ApiService {
         Ok(v1::DeleteChannelResponse {})
     }
 
+    /// Fleets that run a version or one derived from it, and unobserved fleets. The version's owner
+    /// also gets those of other teams.
+    fn fleets_built_on(
+        &self,
+        view: &Ledger,
+        version: &VersionRef,
+        caller: &ApiCaller,
+    ) -> (Vec<v1::AffectedFleet>, Vec<String>) {
+        let record = view.versions().get(version);
+        let is_owner = record.is_some_and(|record| caller.can_view(&record.team));
+        let with_other_teams = is_owner && view.has(Feature::SharedImages);
+        self.fleets_running(view, &view.descendants(version), caller, with_other_teams)
+    }
+
     /// Fleets that run one of the versions according to observations or records, and unobserved
     /// fleets.
     fn fleets_running(
@@ -185,17 +210,21 @@ impl ApiService {
         view: &Ledger,
         versions: &[VersionRef],
         caller: &ApiCaller,
+        with_other_teams: bool,
     ) -> (Vec<v1::AffectedFleet>, Vec<String>) {
         let mut affected = Vec::new();
         let mut unseen = Vec::new();
         for (name, fleet) in view.fleets().iter() {
-            if !caller.can_view(&fleet.spec.team) {
+            let is_visible = caller.can_view(&fleet.spec.team);
+            if !is_visible && !with_other_teams {
                 continue;
             }
+            let good = fleet.good.as_ref();
+            let is_stable = good.is_some_and(|good| versions.contains(good));
             let seen = self.live_state.observation(name);
             let seen = seen.filter(|seen| seen.error.is_none());
-            if seen.is_none() && fleet.total() > 0 {
-                unseen.push(name.to_string());
+            if seen.is_none() && fleet.total() > 0 && (is_visible || is_stable) {
+                unseen.push(caller.name_of_fleet(fleet));
             }
             let instances = seen.map(|seen| seen.instances).unwrap_or_default();
             let runs = instances.iter().filter(|instance| {
@@ -203,16 +232,20 @@ impl ApiService {
                 version.is_some_and(|version| versions.contains(version))
             });
             let runs: Vec<String> = runs.map(|instance| instance.name.to_string()).collect();
-            let good = fleet.good.as_ref();
-            if runs.is_empty() && !good.is_some_and(|good| versions.contains(good)) {
+            if runs.is_empty() && !is_stable {
                 continue;
             }
             affected.push(v1::AffectedFleet {
-                fleet: name.to_string(),
+                fleet: caller.name_of_fleet(fleet),
                 instances: runs,
                 back_to: rollback_target(view, fleet, versions)
+                    .filter(|_| is_visible)
                     .map(|version| version.to_string())
                     .unwrap_or_default(),
+                other_team: match is_visible {
+                    true => String::new(),
+                    false => fleet.spec.team.to_string(),
+                },
             });
         }
         (affected, unseen)

@@ -10,7 +10,7 @@ use oast_proto::v1;
 use tonic::{Code, Status};
 
 use super::auth::ApiCaller;
-use super::images::find;
+use super::sharing::find_readable;
 use super::{ApiService, ResponseStream, status};
 use crate::provenance::SigningKeySource;
 
@@ -21,7 +21,7 @@ impl ApiService {
         asked: v1::SignChecksumRequest,
     ) -> Result<ResponseStream<v1::SignedChecksum>, Status> {
         let view = self.farm.read().await?;
-        let found = find(&view, &asked.version, caller)?;
+        let found = find_readable(&view, &asked.version, caller)?;
         let name = ChecksumName::new(&asked.file_name);
         let name = name.map_err(|why| status::invalid("file_name", why.to_string()))?;
         let is_vhd = match asked.format.as_str() {
@@ -29,15 +29,13 @@ impl ApiService {
             "vhd" => true,
             _ => return Err(status::invalid("format", "one of raw, vhd")),
         };
+        let version = caller.name_of_version(found);
         if found.image.azure.is_some() {
-            let message = format!(
-                "{} was baked on Azure, and its disk is there",
-                found.version
-            );
+            let message = format!("{version} was baked on Azure, and its disk is there");
             return Err(status::invalid("version", message));
         }
         let note = found.revoked.as_ref().map_or("", |_| " (revoked)");
-        let (farm, version) = (&view.farm().name, &found.version);
+        let farm = &view.farm().name;
         let subject = format!("{version} of oast://{farm} as {}{note}", asked.format);
         let (api, image) = (self.clone(), found.image.clone());
         let work = move |sender: super::ResponseSender<v1::SignedChecksum>| async move {

@@ -214,16 +214,16 @@ pub(super) fn image(
             .collect(),
         versions: versions.collect(),
         version_count: u32::try_from(count).unwrap_or(u32::MAX),
+        ..v1::Image::default()
     }
 }
 
-/// Converts a version, without its packages.
+/// Converts a version, without its packages and its parents, which depend on the caller.
 pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1::ImageVersion {
     let channels = image.into_iter().flat_map(|image| &image.channels);
-    let ancestry = version.image.ancestry.iter();
-    let parents = ancestry.flat_map(|ancestry| ancestry.parents());
     v1::ImageVersion {
-        parents: parents.map(ToString::to_string).collect(),
+        parents: Vec::new(),
+        read_only: false,
         version: version.version.to_string(),
         team: version.team.to_string(),
         base: version.image.base.clone(),

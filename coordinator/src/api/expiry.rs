@@ -10,7 +10,7 @@ use tonic::Status;
 
 use super::auth::ApiCaller;
 use super::runs::optional_name;
-use super::{ApiService, status};
+use super::{ApiService, sharing, status};
 
 /// Maximum number of versions, and of removals, in one response.
 const LISTED_MAX: usize = 1_000;
@@ -27,6 +27,7 @@ impl ApiService {
             return Err(status::invalid("keep", "name the image to preview"));
         }
         let view = self.farm.read().await?;
+        sharing::refuse_guest(&view, &asked.image, caller)?;
         let removals = visible_removals(&view, caller, name.as_ref());
         let removals = removals.take(LISTED_MAX);
         let mut expiry = v1::Expiry {

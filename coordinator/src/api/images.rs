@@ -17,7 +17,7 @@ use tonic::{Code, Response, Status};
 use super::auth::{ApiCaller, caller};
 use super::page::PageRequest;
 use super::runs::{optional_name, parse};
-use super::{ApiService, ResponseStream, convert, page, status};
+use super::{ApiService, ResponseStream, page, sharing, status};
 use crate::provenance::SBOM_MAX;
 
 /// Maximum size of an image's package list.
@@ -54,7 +54,11 @@ impl Images for ApiService {
         let team = optional_name::<TeamName>("team", &asked.team)?;
         let name = optional_name::<ImageName>("name", &asked.name)?;
         if let Some(team) = &team {
-            caller.may(AccessVerb::View, Some(team))?;
+            let view = self.farm.view();
+            let mut images = view.images().iter().map(|(_, image)| image);
+            if !images.any(|image| image.team == *team && caller.is_guest_of(image)) {
+                caller.may(AccessVerb::View, Some(team))?;
+            }
         }
         let size = page::size(asked.page_size, page::PAGE, page::PAGE_MAX);
         let of = ("images", &asked.team, &asked.name);
@@ -63,9 +67,13 @@ impl Images for ApiService {
         let look = self.read_ledger(&caller).await?;
         let view = &look.view;
         let wanted = |image: &ImageRecord| {
+            let is_named = |name: &ImageName| match caller.can_view(&image.team) {
+                true => *name == image.name,
+                false => *name == image.shared_name(),
+            };
             team.as_ref().is_none_or(|team| *team == image.team)
-                && name.as_ref().is_none_or(|name| *name == image.name)
-                && caller.can_view(&image.team)
+                && name.as_ref().is_none_or(is_named)
+                && image.is_readable_by(&caller.principal)
         };
         let mut images: Vec<&ImageRecord> = view
             .images()
@@ -91,10 +99,9 @@ impl Images for ApiService {
                     image: image.name.clone(),
                     number,
                 };
-                let version = view.versions().get(&version)?;
-                Some(convert::version(version, Some(image)))
+                view.versions().get(&version)
             });
-            convert::image(image, view.versions_of(image).count(), versions.take(most))
+            sharing::visible_image(view, &caller, image, versions.take(most))
         });
         let images = images.collect();
         Ok(Response::new(v1::ListImagesResponse {
@@ -110,9 +117,8 @@ impl Images for ApiService {
     ) -> Result<Response<v1::ImageVersion>, Status> {
         let caller = caller(&request)?;
         let view = self.read_ledger(&caller).await?.view;
-        let version = find(&view, &request.get_ref().version, &caller)?;
-        let image = view.images().get(&version.version.image);
-        let mut message = convert::version(version, image);
+        let version = sharing::find_readable(&view, &request.get_ref().version, &caller)?;
+        let mut message = sharing::visible_version(&view, &caller, version);
         if request.get_ref().without_packages {
             return Ok(Response::new(message));
         }
@@ -237,6 +243,30 @@ impl Images for ApiService {
         Ok(Response::new(deleted))
     }
 
+    async fn share_image(
+        &self,
+        request: tonic::Request<v1::ShareImageRequest>,
+    ) -> Result<Response<v1::ImageSharing>, Status> {
+        let caller = caller(&request)?;
+        let sharing = self.change_audience(&caller, request.get_ref()).await?;
+        Ok(Response::new(sharing))
+    }
+
+    async fn get_image_usage(
+        &self,
+        request: tonic::Request<v1::GetImageUsageRequest>,
+    ) -> Result<Response<v1::ImageUsage>, Status> {
+        let caller = caller(&request)?;
+        let asked = request.into_inner();
+        if let Some(leader) = self.leader_channel(&caller)? {
+            let mut leader = ImagesClient::new(leader);
+            return leader
+                .get_image_usage(self.forwarded_request(asked, &caller)?)
+                .await;
+        }
+        Ok(Response::new(self.usage_on_leader(&caller, &asked).await?))
+    }
+
     type ReadDocumentStream = ResponseStream<v1::ExportChunk>;
 
     async fn read_document(
@@ -246,7 +276,12 @@ impl Images for ApiService {
         let caller = caller(&request)?;
         let asked = request.into_inner();
         let view = self.farm.read().await?;
-        let image = find(&view, &asked.version, &caller)?.image.clone();
+        // The other documents name the owner's repositories, users and images.
+        let found = match asked.document.as_str() {
+            "cyclonedx" | "spdx" | "key" => sharing::find_readable(&view, &asked.version, &caller)?,
+            _ => find(&view, &asked.version, &caller)?,
+        };
+        let image = found.image.clone();
         let blob = match asked.document.as_str() {
             "cyclonedx" => image.bills.map(|bills| bills.cyclonedx),
             "spdx" => image.bills.map(|bills| bills.spdx),
@@ -296,18 +331,22 @@ impl Images for ApiService {
         let caller = caller(&request)?;
         let asked = request.into_inner();
         let view = self.farm.read().await?;
-        let found = find(&view, &asked.version, &caller)?;
-        if let Some(revoked) = found.revoked.as_ref().filter(|_| !asked.allow_revoked) {
-            let (version, by, reason) = (&found.version, &revoked.by, &revoked.reason);
+        let found = sharing::find_readable(&view, &asked.version, &caller)?;
+        let shown = sharing::visible_version(&view, &caller, found);
+        if let Some(revoked) = shown.revoked.as_ref().filter(|_| !asked.allow_revoked) {
+            let (version, by, reason) = (&shown.version, &revoked.by, &revoked.reason);
             let message = format!("{version} was revoked by {by}: {reason}");
             return Err(status::error(Code::FailedPrecondition, "REVOKED", message));
         }
         let image = found.image.clone();
         if let Some(azure) = &image.azure {
-            let message = format!(
-                "{} was baked on Azure, and its disk is there: {}",
-                asked.version, azure.snapshot
+            let mut message = format!(
+                "{} was baked on Azure, and its disk is there",
+                asked.version
             );
+            if !shown.read_only {
+                message = format!("{message}: {}", azure.snapshot);
+            }
             return Err(status::error(
                 Code::FailedPrecondition,
                 "ELSEWHERE",
@@ -424,7 +463,7 @@ impl ApiService {
     }
 }
 
-/// Resolves `name`, `name:number` or `name@channel`.
+/// Resolves `name`, `name:number` or `name@channel` among the images of the caller's own teams.
 pub(super) fn find<'l>(
     ledger: &'l Ledger,
     text: &str,
@@ -440,6 +479,7 @@ pub(super) fn find_in<'l>(
     text: &str,
     caller: &ApiCaller,
 ) -> Result<&'l ImageVersion, Status> {
+    sharing::refuse_guest(ledger, text, caller)?;
     let key_of = |name: ImageName| caller.key_of(ledger, ScopedKind::Image, team, &name);
     let (name, number) = if let Some((name, channel)) = text.split_once('@') {
         let name = key_of(parse("version", name)?)?;

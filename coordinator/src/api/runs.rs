@@ -527,6 +527,14 @@ pub(super) fn reason(text: String) -> Result<String, Status> {
 fn bake_keys(store: &ArtifactStore, record: &RunRecord) -> v1::BakeKeys {
     let bake = record.tasks.iter().find(|task| task.kind == TaskKind::Bake);
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
+    // The record of a shared base's layer describes its owner's last step.
+    let shared = steps.iter().filter(|step| record.run.is_shared_base(step));
+    let shared: Vec<_> = shared
+        .filter_map(|step| match &step.phase {
+            StepPhase::Done { layer, .. } => Some(layer.manifest),
+            _ => None,
+        })
+        .collect();
     let keyed = steps.iter().map(|step| {
         let mut keyed = v1::KeyedStep {
             title: step.title.clone(),
@@ -541,9 +549,10 @@ fn bake_keys(store: &ArtifactStore, record: &RunRecord) -> v1::BakeKeys {
             keyed.worker = layer.worker.to_string();
             keyed.made_at_ms = layer.made_at.as_millis();
             // If the record is missing, the step is still listed, without key parts.
-            keyed.parts = provenance::parts(store, layer.manifest)
-                .into_iter()
-                .collect();
+            if !shared.contains(&layer.manifest) {
+                let parts = provenance::parts(store, layer.manifest);
+                keyed.parts = parts.into_iter().collect();
+            }
         }
         keyed
     });

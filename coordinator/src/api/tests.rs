@@ -19,6 +19,7 @@ mod releases;
 mod resources;
 mod revoke;
 mod runs;
+mod sharing;
 mod signing;
 mod status;
 mod store;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use oast_daemon::metrics::{Gauge, GaugeFamily, Metric, MetricsRegistry};
 use oast_model::fleet::ObservedFleet;
-use oast_model::ledger::Ledger;
+use oast_model::ledger::{Ledger, UsageState};
 use oast_model::names::FleetName;
 use oast_model::priority::PriorityBand;
 use oast_model::status::{self, InstanceCondition};
@@ -61,6 +61,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
     let failing = GaugeSeries::new(metrics, Metric::RepositoriesFailing);
     let versions = GaugeSeries::new(metrics, Metric::ImageVersions);
     let removals = GaugeSeries::new(metrics, Metric::GalleryRemovals);
+    let shared = GaugeSeries::new(metrics, Metric::SharedImageFleets);
     metrics.on_scrape(move || {
         workers.set(leader.connected() as u64);
         let view = farm.view();
@@ -79,6 +80,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
         failing.set_all(&failing_repositories(ledger));
         versions.set_all(&image_versions(ledger));
         removals.set_all(&gallery_removals(ledger));
+        shared.set_all(&shared_image_fleets(ledger));
         rollouts.set_all(&phases(ledger));
         instances.set_all(&states(ledger, |fleet| leader.observation(fleet)));
         agents.set_all(&log_agents(ledger, &leader));
@@ -121,6 +123,23 @@ fn image_versions(ledger: &Ledger) -> BTreeMap<[&str; 1], f64> {
     let mut counts: BTreeMap<[&str; 1], f64> = BTreeMap::new();
     for (_, version) in ledger.versions().iter() {
         *counts.entry([version.team.as_str()]).or_default() += 1.0;
+    }
+    counts
+}
+
+/// Counts the fleets that use each shared image, by the worst state of the versions that they use.
+fn shared_image_fleets(ledger: &Ledger) -> BTreeMap<[&str; 2], f64> {
+    let mut counts: BTreeMap<[&str; 2], f64> = BTreeMap::new();
+    let images = ledger.images().iter();
+    for (name, image) in images.filter(|(_, image)| !image.audience.is_empty()) {
+        counts.extend(UsageState::ALL.map(|state| ([name.as_str(), state.as_str()], 0.0)));
+        for (_, fleet) in ledger.fleets().iter() {
+            let good = fleet.good.iter();
+            let states = good.flat_map(|good| ledger.image_usage(image, fleet, good).into_values());
+            if let Some(worst) = states.max() {
+                *counts.entry([name.as_str(), worst.as_str()]).or_default() += 1.0;
+            }
+        }
     }
     counts
 }

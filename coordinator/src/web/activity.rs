@@ -156,7 +156,10 @@ fn events(runs: &[v1::Run], rollouts: &[v1::Rollout], images: &[v1::Image]) -> V
             mark: "succeeded",
             what: format!("published {}", version.version),
             page: page.clone(),
-            why: format!("by {}", version.run),
+            why: match version.read_only {
+                true => format!("by team {}", version.team),
+                false => format!("by {}", version.run),
+            },
         });
         if let Some(revoked) = &version.revoked {
             events.push(ActivityEvent {

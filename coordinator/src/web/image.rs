@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{expiry, fleet, words};
+use super::{expiry, fleet, sharing, words};
 use crate::api::ApiService;
 
 /// Versions of one image on its page.
@@ -76,7 +76,7 @@ fn list(images: &[v1::Image], running: &RunningCounts) -> Markup {
                 th { "Published" } th.number { "Versions" }
             } }
             tbody { @for image in images { @if let Some(newest) = image.versions.first() { tr {
-                th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } }
+                th scope="row" { a.row href={ "/images/" (image.name) } { (image.name) } " " span.quiet { (image.team) } " " (sharing::tag(image)) }
                 td { (words::version(&newest.version)) }
                 td { (base(&newest.base)) }
                 td { (channels(image)) }
@@ -124,7 +124,10 @@ pub(super) async fn load(
     let images = all(api, visitor).await?;
     let fleets = fleet::all(api, visitor).await?;
     let kept = expiry::load(api, visitor, name).await;
-    Ok(page(&image, &images, &fleets).with("expiry", expiry::section(&kept)))
+    let usage = sharing::load(api, visitor, name).await;
+    Ok(page(&image, &images, &fleets)
+        .with("usage", sharing::section(&usage, &fleets))
+        .with("expiry", expiry::section(&kept)))
 }
 
 /// Fleets that rolled this version back and now block it.
@@ -137,12 +140,12 @@ fn barred<'f>(fleets: &'f [v1::Fleet], version: &str) -> Vec<&'f str> {
 /// Images whose newest version is built on this image, each with its base version.
 fn children<'i>(of: &str, images: &'i [v1::Image]) -> Vec<(&'i str, &'i str)> {
     let newest = images.iter().filter_map(|image| image.versions.first());
-    let on = newest.filter(|version| {
-        let base = version.base.split_once(':');
-        base.is_some_and(|(image, _)| image == of)
+    let is_of = |name: &&String| name.split_once(':').is_some_and(|(image, _)| image == of);
+    let on = newest.filter_map(|version| {
+        let mut parents = version.parents.iter().chain([&version.base]);
+        Some((version.version.as_str(), parents.find(is_of)?.as_str()))
     });
-    on.map(|version| (version.version.as_str(), version.base.as_str()))
-        .collect()
+    on.collect()
 }
 
 fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageContent {
@@ -152,7 +155,7 @@ fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageCo
     let about = html! {
         p.crumb { a href="/images" { "Images" } " / " (image.name) }
         h1 { (image.name) }
-        p.facts { span { "team " (image.team) } (channels(image)) }
+        p.facts { span { "team " (image.team) } (sharing::tag(image)) " " (channels(image)) }
         ol.lineage aria-label="What it is made of, and what is made of it" {
             @if let Some(parent) = parent { li { (base(parent)) } }
             li { strong { (image.name) } }
@@ -175,7 +178,7 @@ fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageCo
                     } }
                 td { @for channel in &version.channels { span.tag { (channel) } " " } }
                 td { (runs_on(&running, &version.version)) }
-                td { a.row href={ "/runs/" (version.run) } { (version.run) } }
+                td { @if !version.read_only { a.row href={ "/runs/" (version.run) } { (version.run) } } }
                 td { code title=(version.commit) { (words::short(&version.commit)) } }
                 td { (words::moment(version.published_at_ms)) }
                 td.number { (version.package_count) }

@@ -116,7 +116,9 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
             @if !version.parents.is_empty() {
                 dt { "Made from" } dd { @for parent in &version.parents { (words::version(parent)) " " } }
             }
-            dt { "Built by" } dd { a href={ "/runs/" (version.run) } { (version.run) }
+            dt { "Built by" } dd {
+                @if version.read_only { "team " (version.team) ", which shares it read-only" }
+                @else { a href={ "/runs/" (version.run) } { (version.run) } }
                 @if !version.commit.is_empty() { " from " code title=(version.commit) { (words::short(&version.commit)) } } }
             dt { "Published" } dd { (words::moment(version.published_at_ms)) }
             @if !version.regions.is_empty() { dt { "Regions" } dd { (version.regions.join(", ")) } }

@@ -180,9 +180,20 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
         [] => format!("{version} was revoked already\n"),
         versions => format!("revoked: {}\n", versions.join(", ")),
     };
+    if !revoked.other_teams.is_empty() {
+        let teams = revoked.other_teams.join(", ");
+        let _ = writeln!(text, "also revoked: versions of {}", plain(&teams));
+    }
     text.push_str(&render_affected_fleets(&fleets));
     output_of(args.output, &version, revoked, text)?;
     for fleet in &fleets {
+        if !fleet.other_team.is_empty() {
+            note(format!(
+                "Fleet {} keeps running it: tell team {} to roll back or rebuild.",
+                fleet.fleet, fleet.other_team
+            ));
+            continue;
+        }
         if fleet.back_to.is_empty() {
             note(format!(
                 "Fleet {} has no good version to return to: roll out a new one.",

@@ -348,6 +348,28 @@ async fn images(table: &mut Table) {
         images.delete_channel,
         delete()
     );
+    let share = || v1::ShareImageRequest {
+        image: "web".into(),
+        all: true,
+        ..v1::ShareImageRequest::default()
+    };
+    row!(
+        table,
+        "Images.ShareImage",
+        "-nnddyy",
+        images.share_image,
+        share()
+    );
+    let usage = || v1::GetImageUsageRequest {
+        image: "web".into(),
+    };
+    row!(
+        table,
+        "Images.GetImageUsage",
+        "-nnyyyy",
+        images.get_image_usage,
+        usage()
+    );
     // Layers are everybody's.
     let layer = || v1::RevokeLayerRequest {
         layer: "a".repeat(64),

@@ -65,15 +65,21 @@ pub(super) async fn publish_pipeline(
     disk: &[u8],
     file: &str,
 ) -> String {
+    let CommandReply::Run(run) = leader.see(commit).await else {
+        panic!("a run begins");
+    };
+    let run = run.to_string();
+    finish_run(leader, &run, disk, file).await;
+    run
+}
+
+/// Brings a new run to a published version.
+pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &str) {
     let begin = Command::BeginIncarnation {
         worker: "w1".parse().unwrap(),
         incarnation: 1,
     };
     leader.lead(begin).await;
-    let CommandReply::Run(run) = leader.see(commit).await else {
-        panic!("a run begins");
-    };
-    let run = run.to_string();
     let stored = leader.artifacts.put_bytes(disk).unwrap();
     let packages = leader.artifacts.put_bytes(b"[]").unwrap();
     let pipeline = oast_model::pipeline::parse("oast.yaml", file)
@@ -110,9 +116,8 @@ pub(super) async fn publish_pipeline(
         WorkOutput::Baked(image),
         WorkOutput::Published,
     ] {
-        work(leader, &run, AttemptOutcome::Succeeded(Box::new(output))).await;
+        work(leader, run, AttemptOutcome::Succeeded(Box::new(output))).await;
     }
-    run
 }
 
 /// What a member hands out as documents of the newest version.

@@ -315,6 +315,8 @@ catalogue! {
         "Gate evaluations before and during a soak, by result (open, shut, unknown).";
     ImageVersions = Gauge, "oast_image_versions", ["team"],
         "Image versions that have neither expired nor been deleted.";
+    SharedImageFleets = Gauge, "oast_shared_image_fleets", ["image", "state"],
+        "Fleets whose stable version is built on a shared image, by the state of that base (current, outdated, revoked).";
     GalleryRemovals = Gauge, "oast_gallery_removals", ["team", "state"],
         "Deleted versions that are still in an Azure gallery, by state (pending, failing).";
     RepositoriesFailing = Gauge, "oast_repositories_failing", ["team"],

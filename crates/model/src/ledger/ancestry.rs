@@ -10,6 +10,7 @@
 
 use std::collections::BTreeSet;
 
+use super::sharing::other_owner;
 use super::{ImageVersion, Ledger, Run};
 use crate::bake::{BakedImage, ImageAncestry};
 use crate::feature::Feature;
@@ -131,6 +132,13 @@ impl Ledger {
         task: &Task,
     ) -> Vec<NamedImage> {
         let mut images = self.named_images(run, bake.images());
+        // A grant that came after the lease would leave the ancestry unknown.
+        images.retain(|named| {
+            let name = (&named.version.image, &named.channel);
+            let mut steps = step_images(bake).zip(&task.steps);
+            other_owner(&run.team, name.0).is_none()
+                || steps.any(|(own, step)| own == Some(name) && step.reads.is_some())
+        });
         for (name, step) in step_images(bake).zip(&task.steps) {
             let bound = step.reads.as_ref();
             let bound = bound.filter(|_| !matches!(step.phase, StepPhase::Done { .. }));

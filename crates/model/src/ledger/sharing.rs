@@ -17,13 +17,14 @@ use serde::{Deserialize, Serialize};
 use super::version::is_default;
 use super::{
     BranchSource, CommandRejection, CommandReply, ImageRecord, ImageVersion, Ledger, Revocation,
-    VersionSource,
+    Run, VersionSource,
 };
 use crate::bake::BakedImage;
 use crate::fleet::VersionRef;
 use crate::names::{ChannelName, ImageName, TeamName, scoped};
+use crate::pipeline::BaseImage;
 use crate::principal::{AccessVerb, Principal, authorize};
-use crate::task::NamedImage;
+use crate::task::{NamedImage, StepRecord, Task};
 
 /// The teams that may use an image besides its owner.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +152,26 @@ impl Ledger {
         self.versions.contains(version) && image.is_some_and(|image| image.is_usable_by(team))
     }
 
+    /// How many of the lowest layers of a bake's image another team has built. The records of those
+    /// layers name that team's downloads and images.
+    pub fn shared_layer_count(&self, task: &Task, image: &BakedImage) -> usize {
+        let has_image_base = image.base.contains('@');
+        let read = task.steps.iter().filter(|_| has_image_base);
+        let read = read.filter_map(|step| self.versions.get(step.reads.as_ref()?));
+        let bases = read.flat_map(|version| {
+            std::iter::successors(Some(version), |child| {
+                let base = child.image.ancestry.as_ref()?.base.as_ref()?;
+                self.versions.get(base)
+            })
+        });
+        let shared = bases.filter(|base| base.team != task.team);
+        let shared = shared.filter(|base| image.layers.starts_with(&base.image.layers));
+        shared
+            .map(|base| base.image.layers.len())
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Ends the grants to a deleted team, so that a later team of that name does not get them.
     pub(super) fn drop_grants(&mut self, team: &TeamName) {
         let images = self.images.iter();
@@ -159,6 +180,17 @@ impl Ledger {
             let image = self.images.get_mut(&key).expect("found above");
             image.audience.teams.remove(team);
         }
+    }
+}
+
+impl Run {
+    /// Whether a step of this run's bake stands for a base that another team has built.
+    pub fn is_shared_base(&self, step: &StepRecord) -> bool {
+        let mut bases = self.pipeline.iter().flat_map(|own| own.bake.bases());
+        bases.any(|base| {
+            matches!(base, BaseImage::Image { image, .. } if other_owner(&self.team, image).is_some())
+                && step.title.ends_with(&format!("base {base}"))
+        })
     }
 }
 

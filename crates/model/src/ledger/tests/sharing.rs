@@ -258,6 +258,31 @@ fn a_bake_reads_the_content_without_the_provenance_and_keeps_it_when_the_grant_e
 }
 
 #[test]
+fn a_grant_does_not_reach_a_bake_that_was_leased_without_it() {
+    let mut world = farm();
+    let (_, token) = start(&mut world, &text("payments", "app", ON_GOLDEN, ""));
+    share(&mut world, &["payments"]).expect("shared");
+    // Its ancestry would be unknown, so no revocation could follow it.
+    let work = world.ledger.assignment(token).expect("a live lease").work;
+    assert!(work.named_images().is_empty());
+}
+
+#[test]
+fn the_layers_of_a_shared_base_are_told_from_the_teams_own() {
+    let mut world = farm_with_app();
+    let (run, _) = start(&mut world, &text("payments", "app", ON_GOLDEN, COPY));
+    let run = world.ledger.runs().get(&run).expect("open");
+    let task = run.tasks.last().and_then(|id| world.ledger.tasks().get(id));
+    let task = task.expect("the bake");
+    let steps = task.steps.iter().map(|step| run.is_shared_base(step));
+    assert_eq!(steps.collect::<Vec<_>>(), [true, false]);
+    let mut baked = version(&world, "golden:1").image.clone();
+    baked.base = "platform/golden@stable".into();
+    baked.layers.push(Digest::of(b"own"));
+    assert_eq!(world.ledger.shared_layer_count(task, &baked), 1);
+}
+
+#[test]
 fn a_base_trigger_fires_only_while_the_image_is_shared() {
     let mut world = farm();
     let text = text("payments", "web", ON_GOLDEN, "").replace("}]\nbake", "}, { base: {} }]\nbake");

@@ -1,0 +1,197 @@
+//! `oast image share`, `unshare` and `usage`: who may build on an image, and which fleets do.
+
+use oast_daemon::exit::ProcessExit;
+use oast_daemon::random;
+use oast_proto::v1;
+
+use crate::context::ConnectArgs;
+use crate::json;
+use crate::output::{OutputArgs, note, plain, table};
+
+/// Arguments of `oast image share`.
+#[derive(Debug, clap::Args)]
+pub struct ShareImageArgs {
+    /// The image, with all its versions and channels
+    #[arg(value_name = "IMAGE")]
+    image: String,
+    /// Add these teams, separated by commas
+    #[arg(
+        long,
+        value_name = "TEAM",
+        value_delimiter = ',',
+        required_unless_present = "all"
+    )]
+    with: Vec<String>,
+    /// Share with every team, including later ones
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Arguments of `oast image unshare`.
+#[derive(Debug, clap::Args)]
+pub struct UnshareImageArgs {
+    /// The image; without --from or --all, every grant ends
+    #[arg(value_name = "IMAGE")]
+    image: String,
+    /// Remove only these teams, separated by commas
+    #[arg(long, value_name = "TEAM", value_delimiter = ',')]
+    from: Vec<String>,
+    /// Undo `share --all`; teams that were added by name stay
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Arguments of `oast image usage`.
+#[derive(Debug, clap::Args)]
+pub struct ImageUsageArgs {
+    /// Your own image, or TEAM/NAME for a shared one
+    #[arg(value_name = "IMAGE")]
+    image: String,
+    /// List only fleets whose version is outdated or revoked
+    #[arg(long)]
+    outdated: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `oast image share`.
+pub async fn share(args: &ShareImageArgs) -> anyhow::Result<ProcessExit> {
+    let request = v1::ShareImageRequest {
+        request_id: random::request_id(),
+        image: args.image.clone(),
+        teams: args.with.clone(),
+        all: args.all,
+        withdraw: false,
+    };
+    let image = change(&args.connect, args.output, request).await?;
+    note(format!(
+        "Other teams write `from: {{ image: {}, channel: CHANNEL }}`.",
+        plain(&image)
+    ));
+    Ok(ProcessExit::Ok)
+}
+
+/// Runs `oast image unshare`.
+pub async fn unshare(args: &UnshareImageArgs) -> anyhow::Result<ProcessExit> {
+    let request = v1::ShareImageRequest {
+        request_id: random::request_id(),
+        image: args.image.clone(),
+        teams: args.from.clone(),
+        all: args.all,
+        withdraw: true,
+    };
+    let image = change(&args.connect, args.output, request).await?;
+    note(format!(
+        "Versions that were built on it stay in use; `oast image usage {}` lists their fleets.",
+        plain(&image)
+    ));
+    Ok(ProcessExit::Ok)
+}
+
+/// Sends a change and prints the grants after it. Returns the image's shared name.
+async fn change(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    request: v1::ShareImageRequest,
+) -> anyhow::Result<String> {
+    let client = connect.client()?;
+    let sharing = client
+        .call(|member| {
+            let request = request.clone();
+            async move { member.images().share_image(request).await }
+        })
+        .await?;
+    let image = sharing.image.clone();
+    let text = describe_grants(&image, sharing.all, &sharing.teams);
+    output.one(&image, &json::ImageSharing::from(sharing), || text)?;
+    Ok(image)
+}
+
+/// A line that says which teams may use an image.
+pub(super) fn describe_grants(image: &str, all: bool, teams: &[String]) -> String {
+    let (image, named) = (plain(image), teams.join(", "));
+    let named = plain(&named);
+    match (all, teams.is_empty()) {
+        (false, true) => format!("{image} is not shared\n"),
+        (false, false) => format!("{image} is shared with {named}\n"),
+        (true, true) => format!("{image} is shared with all teams\n"),
+        (true, false) => format!("{image} is shared with all teams, and by name with {named}\n"),
+    }
+}
+
+/// Runs `oast image usage`.
+pub async fn usage(args: &ImageUsageArgs) -> anyhow::Result<ProcessExit> {
+    let client = args.connect.client()?;
+    let mut usage = client
+        .call(|member| {
+            let image = args.image.clone();
+            let request = v1::GetImageUsageRequest { image };
+            async move { member.images().get_image_usage(request).await }
+        })
+        .await?;
+    if args.outdated {
+        usage.fleets.retain(|one| one.state != "current");
+    }
+    let text = render_usage(&usage, args.outdated);
+    args.output
+        .one(&args.image, &json::ImageUsage::from(usage), || text)?;
+    Ok(ProcessExit::Ok)
+}
+
+fn render_usage(usage: &v1::ImageUsage, only_outdated: bool) -> String {
+    if usage.fleets.is_empty() {
+        let which = if only_outdated { "an old" } else { "a" };
+        let image = plain(&usage.image);
+        return format!("No fleet uses {which} version of {image}.\n");
+    }
+    let rows = usage.fleets.iter().map(|one| {
+        [
+            one.fleet.clone(),
+            one.team.clone(),
+            one.version.clone(),
+            one.state.clone(),
+            match one.observed {
+                true => one.instances.to_string(),
+                false => "unknown".to_owned(),
+            },
+        ]
+    });
+    table(["FLEET", "TEAM", "BUILT ON", "STATE", "INSTANCES"], rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fleet_that_is_not_observed_has_no_count() {
+        let mut usage = v1::ImageUsage {
+            image: "golden".to_owned(),
+            fleets: Vec::new(),
+        };
+        let none = render_usage(&usage, true);
+        assert_eq!(none, "No fleet uses an old version of golden.\n");
+        usage.fleets.push(v1::FleetUsage {
+            fleet: "pay/web".to_owned(),
+            team: "pay".to_owned(),
+            version: "golden:1".to_owned(),
+            state: "outdated".to_owned(),
+            instances: 0,
+            observed: false,
+        });
+        let text = render_usage(&usage, false);
+        let row = text.lines().nth(1).expect("a row");
+        let row: Vec<&str> = row.split_whitespace().collect();
+        assert_eq!(row, ["pay/web", "pay", "golden:1", "outdated", "unknown"]);
+    }
+}
