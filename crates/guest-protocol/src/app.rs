@@ -18,6 +18,22 @@ pub struct ImageApp {
     pub env: BTreeMap<String, String>,
     pub services: BTreeMap<String, ImageService>,
     pub commands: BTreeMap<String, ImageCommand>,
+    /// By the name of their directory in [`crate::layout::CONTAINERS_DIR`].
+    pub containers: BTreeMap<String, ImageContainer>,
+}
+
+impl ImageApp {
+    /// The container of the main service among `selected`, or among all if that is empty: `web`, or
+    /// else the first. Without any service, it is that of the first command.
+    pub fn main_container(&self, selected: &[&str]) -> Option<&String> {
+        let services = self.services.iter();
+        let services =
+            services.filter(|(name, _)| selected.is_empty() || selected.contains(&name.as_str()));
+        match services.min_by_key(|(name, _)| *name != "web") {
+            Some((_, service)) => service.container.as_ref(),
+            None => self.commands.values().next()?.container.as_ref(),
+        }
+    }
 }
 
 impl Default for ImageApp {
@@ -28,6 +44,7 @@ impl Default for ImageApp {
             env: BTreeMap::new(),
             services: BTreeMap::new(),
             commands: BTreeMap::new(),
+            containers: BTreeMap::new(),
         }
     }
 }
@@ -47,6 +64,10 @@ pub struct ImageService {
     pub stop_timeout_ms: Option<u64>,
     /// Whether it runs in a standby instance. If `None`, it does if it listens for connections.
     pub standby: Option<bool>,
+    /// The container that it runs in. That has its own user and working directory.
+    pub container: Option<String>,
+    /// Whether its container's health check applies to it.
+    pub is_checked: bool,
 }
 
 impl ImageService {
@@ -67,6 +88,36 @@ pub struct ImageCommand {
     pub argv: Vec<String>,
     /// Overrides the application's.
     pub workdir: Option<String>,
+    /// The container that it runs in.
+    pub container: Option<String>,
+}
+
+/// How processes run in a stage's tree.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ImageContainer {
+    /// Defaults, which a fleet's settings override.
+    pub env: BTreeMap<String, String>,
+    /// `USER` or `USER:GROUP`, as names of the container or as numbers. Root if it is empty.
+    pub user: String,
+    /// An absolute path, which is created if the tree lacks it.
+    pub workdir: String,
+    /// Further directories to create.
+    pub volumes: Vec<String>,
+    /// The signal that stops a service; SIGTERM if `None`.
+    pub stop_signal: Option<i32>,
+    pub health_check: Option<ImageHealthCheck>,
+}
+
+/// A container's `HEALTHCHECK`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ImageHealthCheck {
+    pub argv: Vec<String>,
+    pub interval_ms: u64,
+    pub timeout_ms: u64,
+    /// The consecutive failures that make a healthy container unhealthy.
+    pub retries: u32,
 }
 
 /// Adds `.service` to a name without a unit type, as `systemctl` does.
@@ -104,6 +155,31 @@ pub fn shell(command: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_main_container_is_that_of_web_or_of_the_first_selected_service() {
+        let mut app = ImageApp::default();
+        let command = ImageCommand {
+            container: Some("tool".to_owned()),
+            ..ImageCommand::default()
+        };
+        app.commands.insert("migrate".to_owned(), command);
+        assert_eq!(app.main_container(&[]).unwrap(), "tool");
+        for (name, container) in [
+            ("mail", None),
+            ("queue", Some("jobs")),
+            ("web", Some("site")),
+        ] {
+            let service = ImageService {
+                container: container.map(str::to_owned),
+                ..ImageService::default()
+            };
+            app.services.insert(name.to_owned(), service);
+        }
+        assert_eq!(app.main_container(&[]).unwrap(), "site");
+        assert_eq!(app.main_container(&["queue"]).unwrap(), "jobs");
+        assert_eq!(app.main_container(&["queue", "mail"]), None);
+    }
 
     #[test]
     fn only_a_single_program_replaces_the_shell() {

@@ -10,6 +10,8 @@ pub const DAEMON_PATH: &str = "/usr/bin/oast-guest";
 pub const DAEMON_UNIT: &str = "oast-guest.service";
 /// An [`ImageApp`] as JSON.
 pub const APP_FILE: &str = "/usr/lib/oast/app.json";
+/// Has one directory with the tree of each container.
+pub const CONTAINERS_DIR: &str = "/oast/containers";
 
 /// What the local cloud or a boot test gives to an instance. It is not part of the instance's
 /// disk, and only root may read it.
@@ -109,8 +111,18 @@ WantedBy=multi-user.target
 /// `oast-guest launch` delays a restart, which systemd itself can only since version 254, and
 /// replaces itself with the command. It reads the command from [`APP_FILE`], so the command is not
 /// subject to systemd's quoting and specifiers.
+///
+/// For a container, it starts as root and stays as the command's parent. It then sets the user and
+/// the variables itself, and decides which processes get the signal to stop.
 pub fn service_unit(app: &ImageApp, name: &str, service: &ImageService) -> String {
-    let user = &app.user;
+    let process = match service.container {
+        Some(_) => "KillMode=mixed\n".to_owned(),
+        None => format!(
+            "User={}\nAmbientCapabilities=CAP_NET_BIND_SERVICE\nNoNewPrivileges=yes\n{}",
+            app.user,
+            environment()
+        ),
+    };
     let stop_timeout = service.stop_timeout_ms.unwrap_or(DEFAULT_STOP_TIMEOUT_MS);
     // Zero would mean no timeout.
     let stop_timeout = stop_timeout.max(1);
@@ -122,10 +134,7 @@ StartLimitIntervalSec=0
 {condition}
 [Service]
 ExecStart={DAEMON_PATH} launch {name}
-User={user}
-AmbientCapabilities=CAP_NET_BIND_SERVICE
-NoNewPrivileges=yes
-LimitNOFILE=65536
+{process}LimitNOFILE=65536
 Restart=always
 RestartSec=500ms
 TimeoutStopSec={stop_timeout}ms
@@ -145,7 +154,7 @@ pub fn drop_in(name: &str, service: &ImageService) -> String {
     let mut text = format!("[Unit]\n{}", condition(name));
     if service.unit_name(name).ends_with(".service") {
         text.push_str("\n[Service]\n");
-        text.push_str(&supervision(name));
+        text.extend([environment(), supervision(name)]);
         let timeout = service.stop_timeout_ms.map(|timeout| timeout.max(1));
         text.extend(timeout.map(|timeout| format!("TimeoutStopSec={timeout}ms\n")));
     }
@@ -156,11 +165,15 @@ fn condition(name: &str) -> String {
     format!("ConditionPathExists={RUN_DIR}/{ENABLED_DIR}/{name}\n")
 }
 
-/// Gives a service its settings, and tells the daemon when it ends.
+/// Gives a service its settings.
+fn environment() -> String {
+    format!("EnvironmentFile={RUN_DIR}/{ENVIRONMENT_FILE}\n")
+}
+
+/// Tells the daemon when a service ends.
 fn supervision(name: &str) -> String {
     format!(
-        "EnvironmentFile={RUN_DIR}/{ENVIRONMENT_FILE}
-ExecStopPost=-+{DAEMON_PATH} exited {name}
+        "ExecStopPost=-+{DAEMON_PATH} exited {name}
 MemoryAccounting=yes
 "
     )

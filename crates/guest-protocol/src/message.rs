@@ -194,6 +194,10 @@ pub struct GuestExec {
     /// Input follows. Without this and without a terminal, the command reads an empty input.
     pub stdin: bool,
     pub terminal: Option<GuestTerminal>,
+    /// Runs it where this service runs, instead of where the main service does.
+    pub service: Option<String>,
+    /// Runs it outside any container.
+    pub host: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -87,6 +87,9 @@ pub enum GuestCheck {
         interval_ms: u64,
         timeout_ms: u64,
     },
+    /// The health checks of the services' containers pass. If they have none, the release's ports
+    /// accept a connection.
+    Containers,
 }
 
 /// The service's own endpoint in Prometheus's text format.

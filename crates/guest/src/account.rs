@@ -19,7 +19,42 @@ pub(crate) struct UserAccount {
 impl UserAccount {
     /// Finds a user by name or number.
     pub(crate) fn find(machine: &GuestMachine, user: &str) -> Option<Self> {
-        let users = machine.read("/etc/passwd")?;
+        let groups = machine.read("/etc/group").unwrap_or_default();
+        Self::among(&machine.read("/etc/passwd")?, &groups, user)
+    }
+
+    /// Reads a container's `USER` as Docker does: a number needs no entry, and a group replaces all
+    /// of the user's own. The error names what the files lack.
+    pub(crate) fn of_container(users: &str, groups: &str, written: &str) -> Result<Self, String> {
+        let (user, group) = written.split_once(':').unwrap_or((written, ""));
+        let user = if user.is_empty() { "0" } else { user };
+        // A tree that was built from `scratch` has no entry even for root.
+        let number = |name: &str| name.parse().ok().or_else(|| (name == "root").then_some(0));
+        let unlisted = || {
+            Some(Self {
+                name: user.to_owned(),
+                uid: number(user)?,
+                gid: 0,
+                groups: vec![0],
+                home: "/".to_owned(),
+            })
+        };
+        let found = Self::among(users, groups, user).or_else(unlisted);
+        let mut account = found.ok_or_else(|| format!("user `{user}` in its /etc/passwd"))?;
+        if !group.is_empty() {
+            let listed = groups.lines().find_map(|line| {
+                let mut fields = line.split(':');
+                (fields.next()? == group).then(|| fields.nth(1)?.parse().ok())?
+            });
+            let gid = listed.or_else(|| number(group));
+            account.gid = gid.ok_or_else(|| format!("group `{group}` in its /etc/group"))?;
+            account.groups = vec![account.gid];
+        }
+        Ok(account)
+    }
+
+    /// Finds a user by name or number in the texts of `/etc/passwd` and `/etc/group`.
+    fn among(users: &str, groups: &str, user: &str) -> Option<Self> {
         let mut account = users.lines().find_map(|line| {
             let fields: Vec<&str> = line.split(':').collect();
             let [name, _, uid, gid, _, home, ..] = fields[..] else {
@@ -33,7 +68,7 @@ impl UserAccount {
                 home: home.to_owned(),
             })
         })?;
-        for line in machine.read("/etc/group").unwrap_or_default().lines() {
+        for line in groups.lines() {
             if let [_, _, gid, members] = line.split(':').collect::<Vec<&str>>()[..]
                 && members.split(',').any(|member| member == account.name)
             {
@@ -61,5 +96,37 @@ impl UserAccount {
             chown(&home, Some(account.uid), Some(account.gid))?;
         }
         Ok(account)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_containers_user_is_found_in_its_own_files_or_is_a_number() {
+        let users = "root:x:0:0::/root:/bin/sh\nnode:x:1000:1001::/home/node:/bin/sh\n";
+        let groups = "node:x:1001:\nmedia:x:44:other,node\n";
+        let find = |users: &str, written: &str| {
+            let user = UserAccount::of_container(users, groups, written)?;
+            Ok(format!(
+                "{}:{} {:?} {}",
+                user.uid, user.gid, user.groups, user.home
+            ))
+        };
+        for (users, written, expected) in [
+            (users, "", Ok("0:0 [0] /root")),
+            (users, "node", Ok("1000:1001 [1001, 44] /home/node")),
+            (users, "1000", Ok("1000:1001 [1001, 44] /home/node")),
+            (users, "node:media", Ok("1000:44 [44] /home/node")),
+            (users, "65532", Ok("65532:0 [0] /")),
+            (users, "7:8", Ok("7:8 [8] /")),
+            ("", "root", Ok("0:0 [0] /")),
+            (users, "app", Err("user `app` in its /etc/passwd")),
+            (users, "node:app", Err("group `app` in its /etc/group")),
+        ] {
+            let expected = expected.map(str::to_owned).map_err(str::to_owned);
+            assert_eq!(find(users, written), expected);
+        }
     }
 }

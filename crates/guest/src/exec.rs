@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::process::{Child, Command, Stdio};
 
+use oast_guest_protocol::app::shell;
 use oast_guest_protocol::{
     GuestExec, GuestExecInput, GuestRefusalKind, GuestReply, GuestStream, GuestTerminal,
     ProcessEnd, frame,
@@ -13,6 +14,7 @@ use crate::account::UserAccount;
 use crate::instance::{GuestInstance, refusal};
 use crate::link::{GuestLink, RequestError};
 use crate::mask::MaskedStream;
+use crate::place::{CommandPlace, in_container};
 use crate::process::{self, EXIT_POLL_MS, FINAL_PIECES, PIECE, descriptor, hand_over};
 use crate::sys;
 
@@ -21,6 +23,7 @@ const HANGUP_GRACE_MS: u64 = 1000;
 /// The connection is not read while this much input waits for the command.
 const MAX_PENDING: usize = 256 << 10;
 const END_OF_FILE: u8 = 4;
+const BEST_SHELL: &str = "[ -x /bin/bash ] && exec /bin/bash; exec /bin/sh";
 
 struct ExecSession {
     child: Child,
@@ -40,28 +43,8 @@ pub(crate) fn serve(
     link: &mut GuestLink,
 ) -> Result<(), RequestError> {
     let invalid = |error| refusal(GuestRefusalKind::Invalid, error);
-    // The application's user may be created only with the release.
-    let user = match &exec.user {
-        None => UserAccount::ensure(&instance.machine, &instance.app.user),
-        Some(user) => process::account(instance, Some(user)),
-    };
-    let user = user.map_err(invalid)?;
-    let shell = ["/bin/bash", "/bin/sh"]
-        .into_iter()
-        .find(|it| instance.machine.path(it).exists());
-    let shell = [shell.unwrap_or("sh").to_owned()];
-    let argv = if exec.argv.is_empty() {
-        &shell[..]
-    } else {
-        &exec.argv
-    };
-    let mut command = process::command(instance, argv, &user).map_err(invalid)?;
-    let workdir = instance.machine.path(&instance.app.workdir);
-    command.current_dir(if workdir.is_dir() {
-        workdir
-    } else {
-        "/".into()
-    });
+    let (command, user) = prepare(instance, exec).map_err(invalid)?;
+    let program = command.get_program().display().to_string();
     if let Err(error) = instance.mark_modified() {
         sys::log(format_args!(
             "<4>The instance is marked as modified only until a restart: {error}."
@@ -74,7 +57,7 @@ pub(crate) fn serve(
     let mut session = match session {
         Ok(session) => session,
         Err(error) => {
-            let Some((code, mut message)) = unrunnable(&argv[0], &user.name, &error) else {
+            let Some((code, mut message)) = unrunnable(&program, &user.name, &error) else {
                 return Err(invalid(error).into());
             };
             message.push_str(if exec.terminal.is_some() {
@@ -94,6 +77,34 @@ pub(crate) fn serve(
         session.hang_up();
     }
     result
+}
+
+fn prepare(instance: &GuestInstance, exec: &GuestExec) -> io::Result<(Command, UserAccount)> {
+    let argv = match exec.argv.is_empty() {
+        true => shell(BEST_SHELL),
+        false => exec.argv.clone(),
+    };
+    let place = match &exec.service {
+        _ if exec.host => CommandPlace::Machine { workdir: None },
+        Some(service) => CommandPlace::of_service(instance, service)?,
+        None => CommandPlace::main(instance),
+    };
+    if let CommandPlace::Container(name) = &place {
+        return in_container(instance, name, &argv, exec.user.as_deref());
+    }
+    // The application's user may be created only with the release.
+    let user = match &exec.user {
+        None => UserAccount::ensure(&instance.machine, &instance.app.user)?,
+        Some(user) => process::account(instance, Some(user))?,
+    };
+    let mut command = process::command(instance, &argv, &user)?;
+    let workdir = instance.machine.path(&instance.app.workdir);
+    command.current_dir(if workdir.is_dir() {
+        workdir
+    } else {
+        "/".into()
+    });
+    Ok((command, user))
 }
 
 /// A shell's exit code and a message, if the program itself is the reason that it did not start.

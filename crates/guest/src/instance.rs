@@ -19,7 +19,7 @@ use crate::mask::SecretMask;
 use crate::service::{self, SelectedService, ServiceTally};
 use crate::store::{self, StoredRelease};
 use crate::sys::{self, failed, lock};
-use crate::{settings, systemd};
+use crate::{hosts, settings, systemd};
 
 const NO_COUNTER: &str = "it has no counter of requests yet; `metrics.requests` can name one";
 const TALLY_FILE: &str = "tally";
@@ -108,6 +108,7 @@ impl InstanceState {
         let ports = &self.installed.as_ref()?.ports;
         self.probes.check.as_ref().filter(|check| {
             self.services.iter().all(|it| it.is_wanted)
+                || **check == GuestCheck::Containers
                 || matches!(check, GuestCheck::Tcp { port } if ports.contains(port))
         })
     }
@@ -257,6 +258,9 @@ impl GuestInstance {
     /// Writes the settings, and hands the services to the supervisor.
     fn activate(&self, StoredRelease { release, mode }: &StoredRelease) -> io::Result<()> {
         let user = UserAccount::ensure(&self.machine, &self.app.user)?;
+        if !self.app.containers.is_empty() {
+            hosts::write(&self.machine)?;
+        }
         settings::write(&self.machine, &self.app, release, &user)?;
         let mut services: Vec<SelectedService> = settings::selected(&self.app, release)
             .map(|(name, description)| SelectedService {

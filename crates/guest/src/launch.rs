@@ -1,5 +1,5 @@
 //! `oast-guest launch`: the first program of a generated unit. It waits out the restart delay and
-//! replaces itself with the service's command.
+//! replaces itself with the service's command, or runs that in its container.
 
 use std::fs;
 use std::io;
@@ -7,6 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
+use crate::container::GuestContainer;
+use crate::container_init;
 use crate::machine::{GuestMachine, make_directory, replace_file};
 use crate::sys::{self, failed};
 
@@ -15,36 +17,35 @@ const LONGEST_DELAY_MS: u64 = 30_000;
 /// A service that has run this long starts over with the first delay.
 const STABLE_MS: u64 = 30_000;
 
-/// Returns only if the command cannot be started.
+/// Returns only if the command cannot be started, or has ended in a container.
 pub(crate) fn launch(machine: &GuestMachine, service: &str) -> ExitCode {
     let delay = RestartDelay::read(machine, service);
     sys::sleep_ms(delay.until_ms.saturating_sub(sys::now_ms()));
-    let error = match command(machine, service) {
-        Ok(mut command) => {
-            let error = command.exec();
-            failed(format_args!("run {}", command.get_program().display()))(error)
-        }
-        Err(error) => error,
-    };
-    sys::log(format_args!("error: {error}"));
-    // The codes that a shell uses.
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    ExitCode::from(if is_missing { 127 } else { 126 })
+    run(machine, service).unwrap_or_else(|error| {
+        sys::log(format_args!("error: {error}"));
+        // The codes that a shell uses.
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        ExitCode::from(if is_missing { 127 } else { 126 })
+    })
 }
 
-fn command(machine: &GuestMachine, name: &str) -> io::Result<Command> {
+fn run(machine: &GuestMachine, name: &str) -> io::Result<ExitCode> {
     let app = machine.app()?;
     let service = app.services.get(name);
     let Some((service, [program, arguments @ ..])) = service.map(|it| (it, &it.argv[..])) else {
         return Err(io::Error::other(format!("`{name}` has no command")));
     };
+    if let Some(container) = &service.container {
+        let container = GuestContainer::find(machine, &app, container)?;
+        return container_init::run(&container, name, &service.argv);
+    }
     let workdir = service.workdir.as_ref().unwrap_or(&app.workdir);
     std::env::set_current_dir(workdir).map_err(failed(format_args!(
         "enter the working directory {workdir}"
     )))?;
     let mut command = Command::new(program);
-    command.args(arguments).env("OAST_SERVICE", name);
-    Ok(command)
+    let error = command.args(arguments).env("OAST_SERVICE", name).exec();
+    Err(failed(format_args!("run {program}"))(error))
 }
 
 /// The back-off of a service that keeps crashing.

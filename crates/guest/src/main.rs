@@ -14,12 +14,16 @@
 
 mod account;
 mod cgroup;
+mod container;
+mod container_health;
+mod container_init;
 mod control;
 mod counters;
 mod daemon;
 mod exec;
 mod exits;
 mod follower;
+mod hosts;
 mod http;
 mod identity;
 mod instance;
@@ -30,6 +34,7 @@ mod logs;
 mod machine;
 mod mask;
 mod operations;
+mod place;
 mod probes;
 mod process;
 mod requests;

@@ -21,6 +21,7 @@ use ring::digest::{SHA256, digest};
 use crate::instance::{GuestInstance, refusal, unavailable};
 use crate::link::{GuestLink, HEARTBEAT_MS, RequestError};
 use crate::machine::{make_directory, replace_file};
+use crate::place::CommandPlace;
 use crate::process::{self, CommandLimits};
 use crate::settings;
 use crate::sys::{self, lock};
@@ -104,7 +105,7 @@ impl OperationTable {
             return Err(refusal(GuestRefusalKind::UnknownOperation, message));
         }
         instance.installed()?;
-        let (argv, workdir) = resolve(instance, &run.command)?;
+        let (argv, place) = resolve(instance, &run.command)?;
         if started.values().filter(|it| it.outcome.is_none()).count() >= MAX_RUNNING {
             return Err(unavailable(format!(
                 "{MAX_RUNNING} commands are already running"
@@ -124,17 +125,11 @@ impl OperationTable {
                 },
             };
             let mut output = CappedOutput::new(output, MAX_OUTPUT);
-            let outcome = process::run(
-                &instance,
-                &argv,
-                workdir.as_deref(),
-                &limits,
-                &mut |bytes| {
-                    if output.append(bytes) {
-                        table.update(&path, |progress| progress.written = output.written);
-                    }
-                },
-            );
+            let outcome = process::run(&instance, &argv, &place, &limits, &mut |bytes| {
+                if output.append(bytes) {
+                    table.update(&path, |progress| progress.written = output.written);
+                }
+            });
             output.finish();
             table.finish(&path, outcome);
         });
@@ -163,14 +158,17 @@ impl OperationTable {
 fn resolve(
     instance: &GuestInstance,
     command: &GuestCommand,
-) -> Result<(Vec<String>, Option<String>), GuestRefusal> {
+) -> Result<(Vec<String>, CommandPlace), GuestRefusal> {
     let commands = &instance.app.commands;
     match command {
-        GuestCommand::Argv(argv) => Ok((argv.clone(), None)),
+        GuestCommand::Argv(argv) => Ok((argv.clone(), CommandPlace::main(instance))),
         GuestCommand::Named(name) => {
-            let found = commands
-                .get(name)
-                .map(|it| (it.argv.clone(), it.workdir.clone()));
+            let found = commands.get(name).map(|it| {
+                (
+                    it.argv.clone(),
+                    CommandPlace::of(it.container.as_ref(), it.workdir.as_ref()),
+                )
+            });
             found.ok_or_else(|| {
                 let known = settings::list(commands.keys());
                 let message = format!("the image has no command `{name}`; it has {known}");

@@ -9,7 +9,9 @@ use oast_guest_protocol::{
     GuestCheck, GuestCounters, GuestMetricsEndpoint, GuestRunOutcome, ProcessEnd,
 };
 
+use crate::container_health::{self, FailureStreak};
 use crate::instance::{BootTally, GuestInstance, InstanceState};
+use crate::place::CommandPlace;
 use crate::process::{self, CommandLimits};
 use crate::{counters, http, sys};
 
@@ -31,11 +33,13 @@ fn due_check(state: &InstanceState) -> Option<&GuestCheck> {
 }
 
 pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
+    let mut failures = FailureStreak::default();
     loop {
         let state = instance.wait(FOREVER_MS, |state| due_check(state).is_some());
         let Some(check) = due_check(&state).cloned() else {
             continue;
         };
+        let was_healthy = matches!(state.check, Some(Ok(())));
         drop(state);
         let (result, interval_ms, retry_ms) = match &check {
             GuestCheck::Tcp { port } => (check_port(*port), TCP_INTERVAL_MS, TCP_RETRY_MS),
@@ -44,13 +48,16 @@ pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
                 interval_ms,
                 timeout_ms,
             } => {
-                let result = check_command(instance, argv, *timeout_ms);
+                let place = CommandPlace::main(instance);
+                let result =
+                    check_command(instance, "the health command", argv, &place, *timeout_ms);
                 (
                     result,
                     (*interval_ms).max(SHORTEST_INTERVAL_MS),
                     COMMAND_RETRY_MS,
                 )
             }
+            GuestCheck::Containers => check_containers(instance, was_healthy, &mut failures),
         };
         let pause_ms = interval_ms.min(if result.is_ok() { FOREVER_MS } else { retry_ms });
         instance.update(|state| {
@@ -80,14 +87,53 @@ fn check_port(port: u16) -> Result<(), String> {
     connected.map_err(|error| format!("port {port} accepts no connection: {}", error.kind()))
 }
 
-fn check_command(instance: &GuestInstance, argv: &[String], timeout_ms: u64) -> Result<(), String> {
+/// Returns the result, and the pauses after a success and after a failure.
+fn check_containers(
+    instance: &GuestInstance,
+    was_healthy: bool,
+    failures: &mut FailureStreak,
+) -> (Result<(), String>, u64, u64) {
+    let checks = container_health::due_checks(instance);
+    let Some(interval_ms) = checks.values().map(|check| check.interval_ms).min() else {
+        let ports = instance.installed().map(|it| it.ports.clone());
+        let result = ports.into_iter().flatten().try_for_each(check_port);
+        return (result, TCP_INTERVAL_MS, TCP_RETRY_MS);
+    };
+    let failure = checks.into_iter().find_map(|(name, check)| {
+        let subject = format!("the HEALTHCHECK of `{name}`");
+        let place = CommandPlace::Container(name);
+        let result = check_command(instance, &subject, &check.argv, &place, check.timeout_ms);
+        Some((result.err()?, check.retries))
+    });
+    let result = match failure {
+        Some((problem, retries)) if !failures.tolerates(was_healthy, retries) => Err(problem),
+        Some(_) => Ok(()),
+        None => {
+            failures.end();
+            Ok(())
+        }
+    };
+    (
+        result,
+        interval_ms.max(SHORTEST_INTERVAL_MS),
+        COMMAND_RETRY_MS,
+    )
+}
+
+fn check_command(
+    instance: &GuestInstance,
+    subject: &str,
+    argv: &[String],
+    place: &CommandPlace,
+    timeout_ms: u64,
+) -> Result<(), String> {
     let limits = CommandLimits {
         timeout_ms,
         grace_ms: 0,
         is_cancelled: &|| false,
     };
     let mut output = Vec::new();
-    let outcome = process::run(instance, argv, None, &limits, &mut |bytes| {
+    let outcome = process::run(instance, argv, place, &limits, &mut |bytes| {
         output.extend_from_slice(bytes);
         output.drain(..output.len().saturating_sub(KEPT_OUTPUT));
     });
@@ -97,8 +143,8 @@ fn check_command(instance: &GuestInstance, argv: &[String], timeout_ms: u64) -> 
     };
     let output = String::from_utf8_lossy(&output);
     Err(match error_line(&output) {
-        Some(line) => format!("the health command {what}: {line:.300}"),
-        None => format!("the health command {what}"),
+        Some(line) => format!("{subject} {what}: {line:.300}"),
+        None => format!("{subject} {what}"),
     })
 }
 

@@ -13,6 +13,7 @@ use crate::account::UserAccount;
 use crate::instance::GuestInstance;
 use crate::machine::SEARCH_PATH;
 use crate::mask::MaskedStream;
+use crate::place::{CommandPlace, in_container};
 use crate::sys::{self, check, failed};
 
 /// The size of one read from a command.
@@ -28,8 +29,7 @@ pub(crate) fn account(instance: &GuestInstance, user: Option<&str>) -> io::Resul
         .ok_or_else(|| io::Error::other(format!("the instance has no user `{user}`")))
 }
 
-/// Prepares a command in a session of its own. If its input is a terminal, that controls the
-/// session.
+/// Prepares a command on the machine, in a session of its own.
 pub(crate) fn command(
     instance: &GuestInstance,
     argv: &[String],
@@ -49,26 +49,20 @@ pub(crate) fn command(
     if let Ok(installed) = instance.installed() {
         command.envs(&installed.environment);
     }
-    let (user, must_switch) = (user.clone(), user.uid != sys::user_id());
-    let prepare = move || {
-        // SAFETY: Every pointer refers to a literal or to `user`, which the closure owns.
-        unsafe {
-            check(libc::setsid())?;
-            libc::ioctl(0, libc::TIOCSCTTY, 0);
-            // The daemon is protected from the OOM killer, but its commands must not be.
-            let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY);
-            libc::write(score, c"0".as_ptr().cast(), 1);
-            libc::close(score);
-            if must_switch {
+    sys::start_session(&mut command);
+    if user.uid != sys::user_id() {
+        let user = user.clone();
+        let switch = move || {
+            // SAFETY: The pointer refers to `user`, which the closure owns.
+            unsafe {
                 check(libc::setgroups(user.groups.len(), user.groups.as_ptr()))?;
                 check(libc::setgid(user.gid))?;
-                check(libc::setuid(user.uid))?;
+                check(libc::setuid(user.uid)).map(drop)
             }
-        }
-        Ok(())
-    };
-    // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
-    unsafe { command.pre_exec(prepare) };
+        };
+        // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
+        unsafe { command.pre_exec(switch) };
+    }
     Ok(command)
 }
 
@@ -142,27 +136,41 @@ pub(crate) struct CommandLimits<'a> {
     pub(crate) is_cancelled: &'a dyn Fn() -> bool,
 }
 
-/// Runs a command as the application's user, and passes its masked output to `sink`. Processes that
+/// Prepares a command as the application's user on the machine, in `workdir` or the application's.
+fn on_machine(
+    instance: &GuestInstance,
+    argv: &[String],
+    workdir: Option<&str>,
+) -> io::Result<(Command, UserAccount)> {
+    let user = account(instance, None)?;
+    let workdir = workdir.unwrap_or(&instance.app.workdir);
+    let directory = instance.machine.path(workdir);
+    let entered = directory.metadata();
+    entered.map_err(failed(format_args!(
+        "enter the working directory {workdir}"
+    )))?;
+    let mut command = command(instance, argv, &user)?;
+    command.current_dir(directory);
+    Ok((command, user))
+}
+
+/// Runs a command as the user of its place, and passes its masked output to `sink`. Processes that
 /// it leaves in its group are killed.
 pub(crate) fn run(
     instance: &GuestInstance,
     argv: &[String],
-    workdir: Option<&str>,
+    place: &CommandPlace,
     limits: &CommandLimits<'_>,
     sink: &mut dyn FnMut(&[u8]),
 ) -> GuestRunOutcome {
     let start = || {
-        let user = account(instance, None)?;
-        let workdir = workdir.unwrap_or(&instance.app.workdir);
-        let directory = instance.machine.path(workdir);
-        let entered = directory.metadata();
-        entered.map_err(failed(format_args!(
-            "enter the working directory {workdir}"
-        )))?;
+        let (mut command, user) = match place {
+            CommandPlace::Machine { workdir } => on_machine(instance, argv, workdir.as_deref())?,
+            CommandPlace::Container(name) => in_container(instance, name, argv, None)?,
+        };
         let (reader, writer) = io::pipe()?;
         let (output, writer) = (sys::nonblocking(reader)?, hand_over(writer, &user));
-        let mut command = command(instance, argv, &user)?;
-        command.current_dir(directory).stdin(Stdio::null());
+        command.stdin(Stdio::null());
         command.stdout(writer.try_clone()?).stderr(writer);
         io::Result::Ok((spawn(command)?, output))
     };

@@ -14,6 +14,8 @@ use crate::sys::failed;
 
 /// Linux refuses to start a program with a longer `NAME=VALUE`.
 const MAX_VARIABLE: usize = (128 << 10) - 1;
+/// In the daemon's directory in memory: the variables as JSON, for services in containers.
+const VARIABLES_FILE: &str = "variables";
 
 /// The image's services that the release selects.
 pub(crate) fn selected<'a>(
@@ -120,8 +122,11 @@ pub(crate) fn write(
     if environment_file.exists() {
         return Ok(());
     }
-    // A hand-written unit such as Apache's changes to a user that the daemon does not know.
-    let is_shared = selected(app, release).any(|(_, service)| service.unit.is_some());
+    // A container, or a hand-written unit such as Apache's, changes to a user that the daemon does
+    // not know.
+    let has_containers = !app.containers.is_empty();
+    let is_shared =
+        has_containers || selected(app, release).any(|(_, service)| service.unit.is_some());
     let (directory_mode, file_mode) = if is_shared {
         (0o755, 0o444)
     } else {
@@ -138,8 +143,19 @@ pub(crate) fn write(
         replace_file(&path, &file.content.0, file_mode)?;
         share(path)?;
     }
-    let text = environment_text(&environment(machine, app, release));
+    let variables = environment(machine, app, release);
+    if has_containers {
+        let json = serde_json::to_vec(&variables)?;
+        replace_file(&machine.run(VARIABLES_FILE), &json, 0o600)?;
+    }
+    let text = environment_text(&variables);
     replace_file(&environment_file, text.as_bytes(), 0o600)
+}
+
+/// The release's variables, without those that systemd adds for a unit.
+pub(crate) fn read_variables(machine: &GuestMachine) -> io::Result<BTreeMap<String, String>> {
+    let json = fs::read(machine.run(VARIABLES_FILE)).map_err(failed("read the settings"))?;
+    Ok(serde_json::from_slice(&json)?)
 }
 
 /// The syntax of systemd's `EnvironmentFile=`. Within double quotes, only four characters are

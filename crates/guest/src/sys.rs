@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -169,4 +171,33 @@ pub(crate) fn keep_alive(socket: &impl AsRawFd) {
 pub(crate) fn shut_down(socket: &impl AsRawFd, how: libc::c_int) {
     // SAFETY: The descriptor is open, and the call takes no pointer.
     unsafe { libc::shutdown(socket.as_raw_fd(), how) };
+}
+
+/// Lets a command start a session, which its input controls if that is a terminal.
+pub(crate) fn start_session(command: &mut Command) {
+    let prepare = || {
+        // SAFETY: Every pointer refers to a literal.
+        unsafe {
+            check(libc::setsid())?;
+            libc::ioctl(0, libc::TIOCSCTTY, 0);
+            // The daemon is protected from the OOM killer, but its commands must not be.
+            let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY);
+            libc::write(score, c"0".as_ptr().cast(), 1);
+            libc::close(score);
+        }
+        Ok(())
+    };
+    // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
+    unsafe { command.pre_exec(prepare) };
+}
+
+/// Calls `prctl` with an option whose arguments are numbers.
+pub(crate) fn control(
+    option: libc::c_int,
+    first: libc::c_ulong,
+    second: libc::c_ulong,
+) -> io::Result<()> {
+    let unused: libc::c_ulong = 0;
+    // SAFETY: No caller passes an option that takes a pointer.
+    check(unsafe { libc::prctl(option, first, second, unused, unused) }).map(drop)
 }

@@ -108,7 +108,7 @@ fn image() -> (TempDir, GuestMachine) {
             name.to_owned(),
             ImageCommand {
                 argv: shell(line),
-                workdir: None,
+                ..ImageCommand::default()
             },
         );
     }

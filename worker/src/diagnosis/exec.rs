@@ -26,6 +26,8 @@ pub(crate) async fn run(
     let request = GuestRequest::Exec(GuestExec {
         argv: asked.command.clone(),
         user: asked.root.then(|| "root".to_owned()),
+        service: Some(asked.service.clone()).filter(|name| !name.is_empty()),
+        host: asked.host,
         stdin: true,
         terminal: asked.size.map(|size| GuestTerminal {
             term: asked.terminal.clone(),

@@ -35,6 +35,12 @@ pub struct ExecArgs {
     /// Run as root instead of the application's user
     #[arg(long)]
     root: bool,
+    /// Run in this service's container [default: that of web, or of the first service]
+    #[arg(long, value_name = "SERVICE")]
+    service: Option<String>,
+    /// Run outside any container
+    #[arg(long, conflicts_with = "service")]
+    host: bool,
     /// Use a terminal [default: if standard input and output are terminals]
     #[arg(short, long)]
     tty: bool,
@@ -74,6 +80,8 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
             String::new()
         },
         root: args.root,
+        service: args.service.clone().unwrap_or_default(),
+        host: args.host,
     };
     let (typed, queue) = mpsc::channel(QUEUE);
     // The queue is empty, so this cannot wait.

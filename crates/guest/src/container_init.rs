@@ -1,0 +1,168 @@
+//! The main process of a container's unit, which stays as the parent of the service's command.
+//!
+//! It exists because the journal's socket cannot be opened as `/dev/stdout`: the command writes to a
+//! pipe, and this process copies that to the journal. It also turns systemd's SIGTERM into the
+//! container's `STOPSIGNAL`, and ends exactly as the command did.
+
+use std::fs::{File, Permissions};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Command, ExitCode, ExitStatus, Stdio};
+use std::ptr::null_mut;
+
+use oast_guest_protocol::ProcessEnd;
+
+use crate::container::GuestContainer;
+use crate::process::{self, FINAL_PIECES, PIECE, descriptor, read_piece};
+use crate::settings;
+use crate::sys::{self, check, control};
+
+/// SIGCHLD only wakes this process, and the command receives the others.
+const CAUGHT: [i32; 8] = [
+    libc::SIGCHLD,
+    libc::SIGTERM,
+    libc::SIGHUP,
+    libc::SIGINT,
+    libc::SIGQUIT,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGWINCH,
+];
+/// How soon the end of a stopped command's other processes is noticed.
+const GROUP_POLL_MS: u64 = 50;
+
+/// Runs a service until it ends. If a signal ends it, the same signal ends this process.
+pub(crate) fn run(
+    container: &GuestContainer<'_>,
+    service: &str,
+    argv: &[String],
+) -> io::Result<ExitCode> {
+    let mut variables = settings::read_variables(container.machine)?;
+    variables.insert("OAST_SERVICE".to_owned(), service.to_owned());
+    let user = container.account(None)?;
+    let command = container.command(argv, &user, &variables)?;
+    let stop_signal = container.description.stop_signal.unwrap_or(libc::SIGTERM);
+    match supervise(command, stop_signal)? {
+        ProcessEnd::Code(code) => Ok(ExitCode::from(code as u8)),
+        ProcessEnd::Signal(signal) => {
+            // The command has written its own core dump.
+            control(libc::PR_SET_DUMPABLE, 0, 0)?;
+            block(&[])?;
+            // SAFETY: No call takes a pointer, and the default action runs no code of this program.
+            unsafe {
+                libc::signal(signal, libc::SIG_DFL);
+                libc::raise(signal);
+            }
+            Ok(ExitCode::FAILURE)
+        }
+    }
+}
+
+fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
+    let (reader, writer) = io::pipe()?;
+    let writer = File::from(OwnedFd::from(writer));
+    // An entry point may change to any user before it opens /dev/stdout.
+    writer.set_permissions(Permissions::from_mode(0o666))?;
+    command.stdin(Stdio::null());
+    command.stdout(writer.try_clone()?).stderr(writer);
+    // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.
+    unsafe { command.pre_exec(|| block(&[]).map(drop)) };
+    let mut signals = catch_signals()?;
+    control(libc::PR_SET_CHILD_SUBREAPER, 1, 0)?;
+    let mut output = Some(sys::nonblocking(reader)?);
+    let mut buffer = vec![0; PIECE];
+    let mut relay = |output: &mut Option<File>| {
+        let piece = read_piece(output, &mut buffer);
+        // The service must outlive a fault of the journal.
+        let _ = io::stderr().write_all(piece);
+        !piece.is_empty()
+    };
+    let started = process::spawn(command).map(|child| child.id());
+    let child = started.inspect_err(|_| _ = relay(&mut output))?;
+    let (mut status, mut is_stopping) = (None, false);
+    let status = loop {
+        let wanted = [signals.as_raw_fd(), descriptor(output.as_ref())];
+        let pause_ms = status.map_or(u64::MAX, |_| GROUP_POLL_MS);
+        sys::poll(wanted.map(|fd| (fd, libc::POLLIN)), pause_ms);
+        relay(&mut output);
+        while let Some(signal) = next_signal(&mut signals) {
+            is_stopping |= signal == libc::SIGTERM;
+            match signal {
+                _ if status.is_some() || signal == libc::SIGCHLD => {}
+                libc::SIGTERM => _ = send(child as i32, stop_signal),
+                other => _ = send(child as i32, other),
+            }
+        }
+        while let Some((process, ended)) = reap() {
+            if process == child {
+                status = Some(ended);
+                // A shell that wraps the server dies without passing the signal on.
+                if is_stopping {
+                    sys::signal_group(child, stop_signal);
+                }
+            }
+        }
+        // systemd kills whatever outlives this process or the stop timeout.
+        if let Some(status) = status
+            && !(is_stopping && send(-(child as i32), 0))
+        {
+            break status;
+        }
+    };
+    for _ in 0..FINAL_PIECES {
+        if !relay(&mut output) {
+            break;
+        }
+    }
+    Ok(match process::end_of(status) {
+        // systemd takes any other signal than its own for a failure.
+        ProcessEnd::Signal(signal) if is_stopping && signal == stop_signal => {
+            ProcessEnd::Signal(libc::SIGTERM)
+        }
+        end => end,
+    })
+}
+
+/// Blocks exactly these signals, and returns them as a set.
+fn block(signals: &[i32]) -> io::Result<libc::sigset_t> {
+    // SAFETY: Zeros are a valid set, and every pointer refers to it.
+    unsafe {
+        let mut set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&mut set);
+        for signal in signals {
+            libc::sigaddset(&mut set, *signal);
+        }
+        check(libc::sigprocmask(libc::SIG_SETMASK, &set, null_mut()))?;
+        Ok(set)
+    }
+}
+
+/// Returns a file from which the signals of [`CAUGHT`] are read.
+fn catch_signals() -> io::Result<File> {
+    let set = block(&CAUGHT)?;
+    let flags = libc::SFD_NONBLOCK | libc::SFD_CLOEXEC;
+    // SAFETY: The pointer refers to a live set, and the new descriptor gets exactly one owner.
+    Ok(unsafe { File::from_raw_fd(check(libc::signalfd(-1, &set, flags))?) })
+}
+
+fn next_signal(signals: &mut File) -> Option<i32> {
+    let mut record = [0; size_of::<libc::signalfd_siginfo>()];
+    signals.read_exact(&mut record).ok()?;
+    Some(i32::from_ne_bytes(*record.first_chunk()?))
+}
+
+/// Collects a child that has ended: the command, or a process that it has orphaned.
+fn reap() -> Option<(u32, ExitStatus)> {
+    let mut status = 0;
+    // SAFETY: The pointer refers to a live integer.
+    let process = unsafe { libc::waitpid(-1, &mut status, libc::WNOHANG) };
+    (process > 0).then(|| (process as u32, ExitStatus::from_raw(status)))
+}
+
+/// Signals a process, or the group with the negated number. Returns whether it exists.
+fn send(target: i32, signal: i32) -> bool {
+    // SAFETY: The call takes no pointer.
+    unsafe { libc::kill(target, signal) == 0 }
+}
