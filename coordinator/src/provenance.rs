@@ -310,6 +310,7 @@ mod tests {
         let layer = put(record.to_string().as_bytes());
         let image = BakedImage {
             base: "debian-12".into(),
+            containers: Default::default(),
             arch: oast_model::pipeline::Arch::Amd64,
             layers: vec![layer],
             disk: Digest::of(b"address"),

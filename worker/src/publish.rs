@@ -93,7 +93,7 @@ pub enum PublishError {
 ///
 /// Presence is checked, not content: chunks are verified whenever they are read.
 pub fn check(store: &ArtifactStore, image: &BakedImage) -> Result<(), PublishError> {
-    for (manifest, place) in image.layers.iter().zip(1..) {
+    for (manifest, place) in image.all_layers().zip(1..) {
         let record = manifest::get(store, *manifest).map_err(|err| PublishError::Layer {
             place,
             err: Box::new(err),

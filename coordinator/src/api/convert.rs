@@ -233,8 +233,7 @@ pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1
         disk_size: version.image.disk_size,
         layers: version
             .image
-            .layers
-            .iter()
+            .all_layers()
             .map(ToString::to_string)
             .collect(),
         package_count: version.image.package_count,

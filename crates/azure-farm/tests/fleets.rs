@@ -202,6 +202,7 @@ impl Bench {
         let stored = self.store.put_bytes(&disk).expect("stored");
         BakedImage {
             base: "debian-12".to_owned(),
+            containers: Default::default(),
             arch: Arch::Amd64,
             layers: Vec::new(),
             disk: stored.blob,

@@ -15,7 +15,7 @@ impl BakedImage {
             .chain(bills.flat_map(|bills| [bills.cyclonedx, bills.spdx]))
             .chain(self.provenance)
             .chain(self.scans.iter().map(|scan| scan.report));
-        let layers = self.layers.iter().copied().map(ArtifactRef::Layer);
+        let layers = self.all_layers().copied().map(ArtifactRef::Layer);
         layers.chain(blobs.map(ArtifactRef::Blob))
     }
 }

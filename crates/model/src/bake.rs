@@ -1,6 +1,6 @@
 //! Bake results: layers by cache key, and the image built from them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -64,8 +64,12 @@ pub struct BakedImage {
     pub base: String,
     /// The target architecture.
     pub arch: Arch,
-    /// Layer manifests, the base first.
+    /// The manifests of the layers that its base and steps made, the base first. See
+    /// [`BakedImage::all_layers`] for its whole file system.
     pub layers: Vec<Digest>,
+    /// The stages that its `app` runs as containers, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub containers: BTreeMap<String, BakedContainer>,
     /// Address of the raw disk's chunk manifest.
     pub disk: Digest,
     /// Length of the raw disk in bytes.
@@ -103,6 +107,24 @@ impl BakedImage {
         let of_stages = ancestry.flat_map(|ancestry| &ancestry.stage_layers);
         self.layers.iter().chain(of_stages)
     }
+
+    /// The layers of its whole file system, lowest first: its own, and then its containers'.
+    pub fn all_layers(&self) -> impl Iterator<Item = &Digest> {
+        let containers = self.containers.values().flat_map(|one| &one.layers);
+        self.layers.iter().chain(containers)
+    }
+}
+
+/// A stage's tree in an image, and what fleets take from its configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BakedContainer {
+    /// The manifests of the stage's layers after they were moved into the container's directory.
+    /// They depend on no layer of the image, so other images may have them too.
+    pub layers: Vec<Digest>,
+    /// The TCP ports of `EXPOSE`, sorted.
+    pub ports: Vec<u16>,
+    /// Whether it has a `HEALTHCHECK`.
+    pub has_health_check: bool,
 }
 
 /// The versions and stages that an image was made from.

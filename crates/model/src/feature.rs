@@ -241,5 +241,7 @@ features! {
         CopySelections = "copy-selections",
         /// A `run` step starts a program without a shell.
         DirectCommands = "direct-commands",
+        /// A stage runs as a container, whose configuration gives a fleet its port and health check.
+        ContainerServices = "container-services",
     }
 }

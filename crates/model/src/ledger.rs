@@ -19,6 +19,7 @@ mod changed_defaults;
 mod channel;
 mod cleanup;
 mod command;
+mod container_defaults;
 mod default_branch;
 mod dependency;
 mod derived;

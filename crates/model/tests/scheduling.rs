@@ -315,6 +315,7 @@ fn what_follows_a_bake_goes_where_the_image_lies() {
     };
     let image = BakedImage {
         base: "debian-12".into(),
+        containers: Default::default(),
         arch: Arch::Amd64,
         layers: vec![digest],
         disk: digest,

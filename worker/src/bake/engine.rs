@@ -298,6 +298,7 @@ impl BakeBackend for SandboxBackend<'_> {
         let disk = self.disk(&self.base_context).await?;
         Ok(BakedImage {
             base: self.request.bake.from.to_string(),
+            containers: Default::default(),
             arch: self.request.bake.arch,
             layers: self.distinct().iter().map(|layer| layer.manifest).collect(),
             disk: disk.disk,

@@ -9,7 +9,7 @@ use oast_daemon::clock::{Clock, timeout};
 use oast_guest_protocol::app::ImageService;
 use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::layout::DAEMON_PATH;
-use oast_guest_protocol::{GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
+use oast_guest_protocol::{GuestCheck, GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
 use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
 
 use super::{CheckTarget, GuestOutput, PAUSE, has_settled, name, quoted};
@@ -120,7 +120,12 @@ async fn run(
 }
 
 fn install_command(test: &BootTest) -> String {
-    let release = serde_json::to_string(&release(&test.setup.settings));
+    let app = test.setup.app.as_ref();
+    let has_containers = app.is_some_and(|app| !app.stages().is_empty());
+    let release = serde_json::to_string(&GuestRelease {
+        check: has_containers.then_some(GuestCheck::Containers),
+        ..release(&test.setup.settings)
+    });
     let release = quoted(&release.expect("a release has only text keys"));
     let mut command = format!("printf %s {release} | {DAEMON_PATH} install");
     for name in &test.setup.before {

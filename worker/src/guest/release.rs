@@ -87,12 +87,16 @@ pub fn for_fleet(release: GuestRelease, fleet: &FleetSpec) -> GuestRelease {
 pub fn fleet_probes(fleet: &FleetSpec) -> GuestProbes {
     let health = &fleet.health;
     let millis = |span: TimeSpan| u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX);
-    GuestProbes {
-        check: health.command.as_ref().map(|line| GuestCheck::Command {
+    let check = match &health.command {
+        Some(line) => Some(GuestCheck::Command {
             argv: app::shell(line),
             interval_ms: millis(health.interval),
             timeout_ms: millis(health.timeout),
         }),
+        None => health.of_containers.then_some(GuestCheck::Containers),
+    };
+    GuestProbes {
+        check,
         metrics: fleet.metrics.as_ref().map(|metrics| GuestMetricsEndpoint {
             port: metrics.port,
             path: metrics.path.clone(),

@@ -45,7 +45,7 @@ async fn unpack(
     image: &BakedImage,
 ) -> Result<Vec<UnpackedLayer>, AttemptError> {
     let mut layers = Vec::new();
-    for manifest in &image.layers {
+    for manifest in image.all_layers() {
         layers.push(tester.layers.get(*manifest).await?);
     }
     Ok(layers)
@@ -91,7 +91,7 @@ pub(super) async fn start(
         image: InstanceImage {
             name: "tried".to_owned(),
             version: image.disk.short().to_string(),
-            layers: image.layers.iter().map(Digest::to_string).collect(),
+            layers: image.all_layers().map(Digest::to_string).collect(),
             base_layers: 1,
         },
         options: BootOptions {

@@ -59,7 +59,7 @@ pub(super) async fn run(
         ..StepMounts::default()
     };
     let mut layers: Vec<UnpackedLayer> = Vec::new();
-    for manifest in &named.image.layers {
+    for manifest in named.image.all_layers() {
         layers.push(tester.layers.get(*manifest).await?);
     }
     let folder = tester.folder()?.join("scanner");

@@ -95,6 +95,7 @@ pub(super) async fn finish_run(leader: &Member, run: &str, disk: &[u8], file: &s
     };
     let image = BakedImage {
         base: "debian-12".into(),
+        containers: Default::default(),
         arch: Arch::Amd64,
         layers: vec![Digest::of(disk)],
         disk: stored.blob,

@@ -341,7 +341,7 @@ impl LeaderReconciler {
                 .map(|(id, _)| id);
             if let Some(id) = watcher {
                 wanted.entry(id).or_default().push(FleetWatch {
-                    fleet: fleet.spec.clone(),
+                    fleet: view.watched_fleet(fleet),
                     probe: probe(view, fleet),
                     look: self.looks.number(name),
                     farm: view.farm().id.clone(),

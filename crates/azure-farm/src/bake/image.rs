@@ -139,6 +139,7 @@ impl VmBackend<'_> {
         layers.dedup();
         Ok(BakedImage {
             base: self.bake.request.bake.from.to_string(),
+            containers: Default::default(),
             arch: self.bake.request.bake.arch,
             layers,
             disk: disk.blob,

@@ -499,6 +499,7 @@ impl CheckRun<'_> {
             .map_err(|err| AttemptError::error(&err))?;
         let image = BakedImage {
             base: "doctor".to_owned(),
+            containers: Default::default(),
             arch: Arch::Amd64,
             layers: Vec::new(),
             disk: stored.blob,

@@ -129,6 +129,7 @@ impl Stage {
         let stored = store.put_bytes(&disk).expect("stored");
         let image = BakedImage {
             base: "debian-12".to_owned(),
+            containers: Default::default(),
             arch: Arch::Amd64,
             layers: Vec::new(),
             disk: stored.blob,

@@ -259,7 +259,7 @@ impl Ledger {
             .unwrap_or_default();
         Some(WorkOrder::Batch {
             order: order.clone(),
-            fleet: Box::new(fleet.spec.clone()),
+            fleet: Box::new(self.fleet_of_batch(fleet, image.as_ref().map(|one| &one.version))),
             image,
             gates,
             healthy_deadline: fleet.strategy.healthy_deadline,

@@ -150,7 +150,7 @@ impl ImageVersion {
     pub fn deploy(&self) -> DeployImage {
         DeployImage {
             version: self.version.clone(),
-            layers: self.image.layers.clone(),
+            layers: self.image.all_layers().copied().collect(),
             disk: self.image.disk,
             run: Some(self.run),
             route: None,

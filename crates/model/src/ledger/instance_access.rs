@@ -85,12 +85,15 @@ impl Ledger {
         versions.filter_map(describe).collect()
     }
 
-    /// Why a fleet could never find an instance of this version healthy.
+    /// Why a fleet could never reach an instance of this version, or find it healthy.
     pub(super) fn health_mismatch(
         &self,
         fleet: &FleetSpec,
         version: &VersionRef,
     ) -> Option<String> {
+        if let Some(problem) = self.missing_port(fleet, version) {
+            return Some(problem);
+        }
         (fleet.probe() == HealthProbe::Daemon && !self.has_daemon(version)).then(|| {
             format!(
                 "{version} has no `app`, so the health of fleet `{}` cannot be checked: add `app.services` to the pipeline, or give the fleet `health.http` or `health.tcp`",

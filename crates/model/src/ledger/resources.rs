@@ -433,7 +433,11 @@ fn apply_fleet(
     // Repairs would apply the new check to the running version, which could never pass it.
     let known = ledger.fleets.get(&spec.name);
     let known = known.filter(|known| known.spec.team == spec.team);
-    if let Some(good) = known.and_then(|known| known.good.as_ref())
+    let good = known.and_then(|known| known.good.as_ref());
+    if let Some(problem) = good.and_then(|good| ledger.missing_port(&spec, good)) {
+        return Err(CommandRejection::Forbidden(problem));
+    }
+    if let Some(good) = good
         && spec.probe() == crate::resource::HealthProbe::Daemon
         && !ledger.has_daemon(good)
     {

@@ -208,6 +208,7 @@ fn fleet(count: u32) -> resource::FleetSpec {
             }),
             tcp: None,
             command: None,
+            of_containers: false,
             interval: TimeSpan::from_millis(100),
             timeout: TimeSpan::from_secs(1),
             healthy_after: 1,
@@ -469,6 +470,7 @@ impl World {
                 );
                 WorkOutput::Baked(BakedImage {
                     base: "debian-12".into(),
+                    containers: self.commands.containers.clone(),
                     arch: Arch::Amd64,
                     layers: vec![self.layer.1],
                     disk: Digest::of(b"disk"),

@@ -4,17 +4,23 @@
 //! guest daemon and the units. Each version records its `app`, so that a plan can check a fleet
 //! against it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{BakeSpec, BakeStep, BaseImage, OsFamily, Pipeline, StepAction, TestSpec, is_default};
+use super::stage::{STAGE_NAME, report_unknown_stage};
+use super::{
+    BakeEngine, BakeSpec, BakeStep, BaseImage, OsFamily, Pipeline, StageName, StepAction, TestSpec,
+    is_default,
+};
 use crate::document::YamlKey;
 use crate::format::*;
 use crate::units::TimeSpan;
 
 /// The user that runs services and commands, unless the pipeline names another.
 pub const APP_USER: &str = "app";
+/// The conventional name of the service that answers requests.
+pub const MAIN_SERVICE: &str = "web";
 /// The default time that a service gets to stop.
 pub const STOP_TIMEOUT: TimeSpan = TimeSpan::from_secs(30);
 /// The default timeout of a command.
@@ -45,13 +51,13 @@ const OWN_VARIABLES: &str = "OAST_";
     hint("port ports health", "a fleet's `serve` and `health` name the ports"),
 )]
 pub struct AppSpec {
-    /// Working directory of the services and commands. Default: `/`.
+    /// Working directory of the services and commands that have no `stage`. Default: `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(TextRule::Target)]
     #[since(Feature::AppServices)]
     pub workdir: Option<String>,
-    /// User that runs the services and commands. It is created if the image lacks it. Default:
-    /// `app`.
+    /// User that runs the services and commands that have no `stage`. It is created if the image
+    /// lacks it. Default: `app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(FixedText(read_user))]
     #[since(Feature::AppServices)]
@@ -92,30 +98,51 @@ impl AppSpec {
         timeouts.max().unwrap_or(NO_TIME)
     }
 
+    /// The stages whose trees the image has as containers.
+    pub fn stages(&self) -> BTreeSet<&StageName> {
+        let services = self.services.values().map(|service| &service.stage);
+        let commands = self.commands.values().map(|command| &command.stage);
+        services.chain(commands).flatten().collect()
+    }
+
     /// Whether the image gets the guest daemon. Without it, `app` only lists `needs`.
     pub fn has_daemon(&self) -> bool {
         !self.services.is_empty() || !self.commands.is_empty()
     }
 }
 
-/// A long-running process. Set either `command` or `unit`.
+/// A long-running process. Set `command`, `stage` or `unit`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(
     what = "a service",
     schema = "AppService",
-    check = check_service(command, unit),
+    check = check_service(command, unit, stage),
+    check = check_args(command, stage, args),
     if_text(DiagnosticCode::WrongType, "a service is a map of keys and values", "write `{ command: $TEXT }`"),
     hint("workdir user", "it belongs to `app`, beside `services`"),
     hint("env environment", "variables belong to each fleet's `settings.env`"),
     hint("restart", "a service always restarts; a process that ends belongs into `commands`"),
     hint("port ports", "a fleet's `serve` names the port"),
+    hint("image registry dockerfile", "it belongs to a stage in `bake.stages`; name that here with `stage`"),
+    hint("entrypoint cmd", "`command` replaces ENTRYPOINT and CMD, and `args` replaces only CMD"),
 )]
 pub struct AppService {
-    /// Shell command that runs the service in the foreground.
+    /// Shell command that runs the service in the foreground. With `stage`, it replaces `ENTRYPOINT`
+    /// and `CMD`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(TextRule::Command)]
     #[since(Feature::AppServices)]
     pub command: Option<String>,
+    /// A stage of `bake.stages` to run as a container, with its own files, user and variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(STAGE_NAME)]
+    #[since(Feature::ContainerServices)]
+    pub stage: Option<StageName>,
+    /// Arguments of the stage's `ENTRYPOINT`, instead of its `CMD`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(TextRule::Any))]
+    #[since(Feature::ContainerServices)]
+    pub args: Vec<String>,
     /// A service unit of the image, such as `php8.2-fpm.service`. It keeps its own user and working
     /// directory, and waits for the fleet's settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,10 +165,28 @@ impl AppService {
     pub fn of_command(command: &str) -> AppService {
         AppService {
             command: Some(command.to_owned()),
+            stage: None,
+            args: Vec::new(),
             unit: None,
             stop_timeout: STOP_TIMEOUT,
             standby: None,
         }
+    }
+
+    /// A service that runs a stage's own command, with the default stop timeout.
+    pub fn of_stage(stage: &str) -> AppService {
+        AppService {
+            command: None,
+            stage: Some(stage.to_owned()),
+            ..AppService::of_command("")
+        }
+    }
+
+    /// Whether its stage's `EXPOSE` and `HEALTHCHECK` apply to the service `name`. They describe the
+    /// stage's own command, and not a queue worker that runs in the same tree.
+    pub fn has_container_defaults(&self, name: &str) -> bool {
+        let runs_own_command = self.command.is_none() && self.args.is_empty();
+        self.stage.is_some() && (runs_own_command || name == MAIN_SERVICE)
     }
 }
 
@@ -150,6 +195,8 @@ impl AppService {
 #[keys(
     what = "a command",
     schema = "AppCommand",
+    check = check_command(command, stage),
+    check = check_command_args(command, stage, args),
     if_text(
         DiagnosticCode::WrongType,
         "a command is a map of keys and values",
@@ -160,10 +207,23 @@ impl AppService {
     hint("env environment", "variables belong to each fleet's `settings.env`")
 )]
 pub struct AppCommand {
-    /// Shell command. It succeeds if it exits with 0.
-    #[key(TextRule::Command)]
+    /// Shell command. It succeeds if it exits with 0. Default: with `stage`, its `ENTRYPOINT` and
+    /// `CMD`.
+    ///
+    /// It is empty if the file has none.
+    #[key(TextRule::Command, default, omit)]
     #[since(Feature::AppServices)]
     pub command: String,
+    /// A stage of `bake.stages` to run as a container, with its own files, user and variables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(STAGE_NAME)]
+    #[since(Feature::ContainerServices)]
+    pub stage: Option<StageName>,
+    /// Arguments of the stage's `ENTRYPOINT`, instead of its `CMD`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(ListOf(TextRule::Any))]
+    #[since(Feature::ContainerServices)]
+    pub args: Vec<String>,
     /// Maximum duration of the command.
     #[key(
         DurationIn("a command's timeout", ONE_SECOND, COMMAND_TIMEOUT_MAX),
@@ -184,8 +244,20 @@ impl AppCommand {
     pub fn new(command: &str) -> AppCommand {
         AppCommand {
             command: command.to_owned(),
+            stage: None,
+            args: Vec::new(),
             timeout: APP_COMMAND_TIMEOUT,
             irreversible: false,
+        }
+    }
+}
+
+impl BakeSpec {
+    /// The pipeline's `app`, once [`expand_app`] has made it the last step.
+    pub fn app(&self) -> Option<&AppSpec> {
+        match &self.steps.last()?.action {
+            StepAction::App(app) => Some(app),
+            _ => None,
         }
     }
 }
@@ -289,19 +361,103 @@ fn check_service(
     node: &YamlNode,
     command: &Option<String>,
     unit: &Option<String>,
+    stage: &Option<StageName>,
 ) {
-    let hint = "write `command` to generate a unit, or `unit` to use one of the image";
-    match (command, unit) {
-        (Some(_), Some(_)) => {
-            let message = "a service has both `command` and `unit`";
+    let hint = "write `command` to generate a unit, `stage` to run a container, or `unit` to use a unit of the image";
+    let generated = stage.as_ref().map(|_| "stage");
+    match (command.as_ref().map(|_| "command").or(generated), unit) {
+        (Some(key), Some(_)) => {
+            let message = format!("a service has both `{key}` and `unit`");
             let place = node.place_of("unit");
             reader.error_hint(DiagnosticCode::SeveralChoices, place, message, hint);
         }
         (None, None) => {
-            let message = "a service needs `command` or `unit`";
+            let message = "a service needs `command`, `stage` or `unit`";
             reader.error_hint(DiagnosticCode::NoChoice, node.place, message, hint);
         }
         _ => {}
+    }
+}
+
+fn check_command(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    command: &str,
+    stage: &Option<StageName>,
+) {
+    if command.is_empty() && stage.is_none() {
+        let message = "a command needs the key `command`";
+        let hint = "write a shell command, or `stage` to run a container's own command";
+        reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
+    }
+}
+
+fn check_command_args(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    command: &str,
+    stage: &Option<StageName>,
+    args: &[String],
+) {
+    let command = (!command.is_empty()).then(|| command.to_owned());
+    check_args(reader, node, &command, stage, args);
+}
+
+fn check_args(
+    reader: &mut DocumentReader,
+    node: &YamlNode,
+    command: &Option<String>,
+    stage: &Option<StageName>,
+    args: &[String],
+) {
+    let message = if node.get("args").is_none() {
+        return;
+    } else if command.is_some() {
+        "`command` and `args` exclude each other"
+    } else if stage.is_none() {
+        "`args` needs `stage`"
+    } else if args.is_empty() {
+        "`args` is empty"
+    } else {
+        return;
+    };
+    let hint =
+        "`args` replaces the CMD of a stage and keeps its ENTRYPOINT; `command` replaces both";
+    let place = node.place_of("args");
+    reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
+}
+
+/// Checks the entries of `app` that run as containers against the bake.
+fn check_containers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpec, app: &AppSpec) {
+    let services = app.services.iter();
+    let services = services.map(|(name, service)| ("services", name, &service.stage));
+    let commands = app.commands.iter();
+    let commands = commands.map(|(name, command)| ("commands", name, &command.stage));
+    let mut are_all_containers = app.has_daemon();
+    for (table, name, stage) in services.chain(commands) {
+        let Some(stage) = stage else {
+            are_all_containers = false;
+            continue;
+        };
+        let keys = [table, name.as_str(), "stage"].into_iter();
+        let place = keys
+            .fold(node, |map, key| map.get(key).unwrap_or(map))
+            .place;
+        if bake.stage(stage).is_none() {
+            report_unknown_stage(reader, place, stage, &bake.stages);
+        } else if bake.engine == BakeEngine::AzureVm {
+            let message = "a container cannot be placed in an image of `engine: azure-vm`";
+            let hint = "remove `engine`; the default engine's images run on Azure too";
+            reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
+        }
+    }
+    for (key, instruction) in [("user", "USER"), ("workdir", "WORKDIR")] {
+        if are_all_containers && node.get(key).is_some() {
+            let message = format!("`app.{key}` does not apply to containers");
+            let hint =
+                format!("write {instruction} in the Dockerfile, or a `{key}` step in the stage");
+            reader.warn(DiagnosticCode::NoEffect, node.place_of(key), message, hint);
+        }
     }
 }
 
@@ -327,7 +483,7 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
     }
 }
 
-/// Checks `app` against the image's operating system.
+/// Checks `app` against the bake's stages and the image's operating system.
 pub(super) fn check_app_system(
     reader: &mut DocumentReader,
     pipeline: &YamlNode,
@@ -337,6 +493,7 @@ pub(super) fn check_app_system(
     let (Some(app), Some(node)) = (app, pipeline.get("app")) else {
         return;
     };
+    check_containers(reader, node, bake, app);
     let os = match &bake.from {
         BaseImage::Azure(image) => Some(image.os),
         // The system of these bases is known only when the bake starts.

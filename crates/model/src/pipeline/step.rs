@@ -260,6 +260,7 @@ impl StepAction {
                 let mounts = run.mounts().iter();
                 mounts.filter_map(|mount| mount.source()?.stage()).collect()
             }
+            Self::App(app) => app.stages().into_iter().collect(),
             _ => Vec::new(),
         }
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::azure::check_fleet_options;
-use super::health::{check_health_port, check_listen_has_port};
+use super::health::check_health_port;
 use super::local::read_local;
 use super::policy::check_preceding_fleet;
 use super::scale::{check_scaling, check_uniform_maximum};
@@ -44,8 +44,7 @@ const SET_NAME: NameFormat = NameFormat("a scale set's name");
     check = check_worker_names(name, workers, sets),
     check = check_preceding_fleet(name, rollout),
     check = check_health_port(serve, health),
-    check = check_listen_has_port(listen, serve),
-    check = check_http_gates(serve, health, rollout),
+    check = check_http_gates(listen, serve, health, rollout),
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
     hint("env files", "it belongs inside `settings`"),
@@ -77,12 +76,13 @@ pub struct FleetSpec {
     #[since(Feature::ServiceHealth, unless = Option::is_some)]
     #[key(read = read_listen, print = print_listen, schema = of_type("string"))]
     pub listen: Option<SocketAddr>,
-    /// Service that each instance provides. Omit it if the instances serve no port.
+    /// Service that each instance provides. Omit it if the instances serve no port. Default: with
+    /// `listen`, the port that the version's container exposes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::ServiceHealth, unless = Option::is_some)]
     pub serve: Option<ServeSpec>,
-    /// Health check for the instances, besides the state of their services. Default: a connection to
-    /// the port of `serve`, if there is one.
+    /// Health check for the instances, besides the state of their services. Default: the
+    /// `HEALTHCHECK` of its containers, or else a connection to the port of `serve`.
     #[key(default, omit)]
     pub health: HealthSpec,
     /// Connection draining before an instance is replaced. Default: a timeout of `30s`.
@@ -170,19 +170,26 @@ fn check_policy_gates(
 const NO_HTTP_PORT: &str =
     "an `http` gate needs a port, but the fleet has neither `serve` nor `health.http`";
 
-fn lacks_http_port(serve: &Option<ServeSpec>, health: &HealthSpec, gates: &[RolloutGate]) -> bool {
+/// A fleet with `listen` always has a port: a version that exposes none is refused.
+fn lacks_http_port(
+    listen: &Option<SocketAddr>,
+    serve: &Option<ServeSpec>,
+    health: &HealthSpec,
+    gates: &[RolloutGate],
+) -> bool {
     let is_http = |gate: &RolloutGate| matches!(gate, RolloutGate::Http(_));
-    serve.is_none() && health.http.is_none() && gates.iter().any(is_http)
+    listen.is_none() && serve.is_none() && health.http.is_none() && gates.iter().any(is_http)
 }
 
 fn check_http_gates(
     reader: &mut DocumentReader,
     fleet: &YamlNode,
+    listen: &Option<SocketAddr>,
     serve: &Option<ServeSpec>,
     health: &HealthSpec,
     rollout: &Option<Box<FleetPolicy>>,
 ) {
-    if matches!(rollout, Some(policy) if lacks_http_port(serve, health, &policy.gates)) {
+    if matches!(rollout, Some(policy) if lacks_http_port(listen, serve, health, &policy.gates)) {
         let (place, hint) = (fleet.place_of("rollout"), "remove the gate, or add `serve`");
         reader.error_hint(DiagnosticCode::Contradiction, place, NO_HTTP_PORT, hint);
     }
@@ -415,7 +422,9 @@ impl FleetSpec {
             .or_else(|| self.served_port());
         match (&health.http, tcp) {
             (Some(http), _) => HealthProbe::Http(http),
-            (None, Some(port)) if health.command.is_none() => HealthProbe::Tcp(port),
+            (None, Some(port)) if health.command.is_none() && !health.of_containers => {
+                HealthProbe::Tcp(port)
+            }
             (None, _) => HealthProbe::Daemon,
         }
     }
@@ -427,7 +436,7 @@ impl FleetSpec {
 
     /// Why one of these gates can never have a result on this fleet.
     pub(crate) fn unmeasurable_gate(&self, gates: &[RolloutGate]) -> Option<String> {
-        if lacks_http_port(&self.serve, &self.health, gates) {
+        if lacks_http_port(&self.listen, &self.serve, &self.health, gates) {
             let name = &self.name;
             return Some(format!("fleet `{name}`: {NO_HTTP_PORT}; remove the gate"));
         }

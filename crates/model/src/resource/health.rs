@@ -1,7 +1,5 @@
 //! The keys `serve` and `health` of a fleet, and the check that follows from them.
 
-use std::net::SocketAddr;
-
 use serde::{Deserialize, Serialize};
 
 use crate::format::*;
@@ -45,6 +43,12 @@ pub struct HealthSpec {
     #[key(FixedText(read_command))]
     #[since(Feature::ServiceHealth)]
     pub command: Option<String>,
+    /// Whether the guest daemon runs the `HEALTHCHECK` of the containers. The ledger sets it in the
+    /// copies of a fleet that workers get.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[key(skip)]
+    #[since(Feature::ContainerServices)]
+    pub of_containers: bool,
     /// Time between checks.
     #[key(
         DurationIn("the time between two health checks", HEALTH_INTERVAL_MIN, HEALTH_INTERVAL_MAX),
@@ -78,12 +82,20 @@ impl Default for HealthSpec {
             http: None,
             tcp: None,
             command: None,
+            of_containers: false,
             interval: DEFAULT_INTERVAL,
             timeout: ONE_SECOND,
             healthy_after: DEFAULT_HEALTHY_AFTER,
             unhealthy_after: DEFAULT_UNHEALTHY_AFTER,
             replace_after: None,
         }
+    }
+}
+
+impl HealthSpec {
+    /// Whether it has one of `http`, `tcp` and `command`.
+    pub fn has_check(&self) -> bool {
+        self.http.is_some() || self.tcp.is_some() || self.command.is_some()
     }
 }
 
@@ -188,7 +200,7 @@ pub enum HealthProbe<'a> {
     Http(&'a HealthHttp),
     /// A connection to this port.
     Tcp(u16),
-    /// The guest daemon's verdict on the services and on `health.command`.
+    /// The guest daemon's verdict on the services, and on `health.command` or `HEALTHCHECK`.
     Daemon,
 }
 
@@ -211,20 +223,5 @@ pub(super) fn check_health_port(
         let message = format!("the health check asks port {served} of `serve`, not {written}");
         let hint = format!("write `port: {served}`, and answer the check's path on that port");
         reader.warn(DiagnosticCode::NoEffect, place, message, hint);
-    }
-}
-
-/// A load balancer needs a port to forward to.
-pub(super) fn check_listen_has_port(
-    reader: &mut DocumentReader,
-    node: &YamlNode,
-    listen: &Option<SocketAddr>,
-    serve: &Option<ServeSpec>,
-) {
-    if listen.is_some() && serve.is_none() {
-        let message = "a fleet with `listen` needs the key `serve`";
-        let hint = "write the instances' port as `serve: { port: 80 }`, or remove `listen`";
-        let place = node.place_of("listen");
-        reader.error_hint(DiagnosticCode::MissingKey, place, message, hint);
     }
 }

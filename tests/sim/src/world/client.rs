@@ -188,6 +188,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
             }),
             tcp: None,
             command: None,
+            of_containers: false,
             interval: TimeSpan::from_millis(100),
             timeout: TimeSpan::from_secs(1),
             healthy_after: 1,

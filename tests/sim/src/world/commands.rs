@@ -61,9 +61,9 @@ pub fn jobs(plan: &Plan) -> Vec<FleetJob> {
 pub fn add_commands(pipeline: &mut Pipeline) {
     let is_irreversible = !pipeline.test.is_empty();
     let command = |name: &str| AppCommand {
-        command: format!("/app/{name}"),
         timeout: TimeSpan::from_secs(60),
         irreversible: is_irreversible && name == "migrate",
+        ..AppCommand::new(&format!("/app/{name}"))
     };
     let commands = COMMANDS.map(|name| (name.to_owned(), command(name)));
     pipeline.app.get_or_insert_default().commands = commands.into();

@@ -392,6 +392,7 @@ impl World {
             let layers = done.iter().map(|layer| layer.manifest).collect();
             let image = BakedImage {
                 base: "debian-12".to_owned(),
+                containers: Default::default(),
                 arch: Arch::Amd64,
                 layers,
                 disk: quality.disk(),

@@ -445,7 +445,7 @@ impl SandboxBackend<'_> {
         named: &NamedImage,
     ) -> Result<Vec<UnpackedLayer>, AttemptError> {
         let mut layers = Vec::new();
-        for address in &named.image.layers {
+        for address in named.image.all_layers() {
             layers.push(self.engine.layers.get(*address).await?);
         }
         Ok(layers)

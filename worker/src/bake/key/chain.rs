@@ -123,7 +123,7 @@ impl ActiveBake<'_> {
 /// A digest that identifies an image's layers.
 fn layers_digest(named: &NamedImage) -> Digest {
     let mut hasher = blake3::Hasher::new();
-    for layer in &named.image.layers {
+    for layer in named.image.all_layers() {
         hasher.update(layer.as_bytes());
     }
     Digest::from_bytes(*hasher.finalize().as_bytes())

@@ -22,6 +22,8 @@ pub(super) struct CommandSite {
     ends: BTreeMap<String, CommandEnd>,
     /// The `app` of the pipelines that are pushed.
     pub(super) app: Option<Box<AppSpec>>,
+    /// The containers of the images that are baked.
+    pub(super) containers: BTreeMap<String, crate::bake::BakedContainer>,
 }
 
 impl CommandSite {
@@ -59,9 +61,9 @@ fn user(role: TeamRole) -> Principal {
 fn app() -> Box<AppSpec> {
     let command = |name: &str| {
         let command = AppCommand {
-            command: format!("/app/{name}"),
             timeout: TimeSpan::from_secs(60),
             irreversible: name == "drop",
+            ..AppCommand::new(&format!("/app/{name}"))
         };
         (name.to_owned(), command)
     };

@@ -28,6 +28,7 @@ pub(super) fn layer(key: &str, below: Option<&CachedLayer>, salt: &str) -> Cache
 pub(super) fn image(layers: &[&CachedLayer]) -> BakedImage {
     BakedImage {
         base: "debian-12".into(),
+        containers: Default::default(),
         arch: Arch::Amd64,
         layers: layers.iter().map(|layer| layer.manifest).collect(),
         disk: Digest::of(b"disk"),

@@ -1,8 +1,10 @@
 //! Fleets without HTTP, the daemon's report in a soak, and the key that signs tickets.
 
 use super::*;
+use crate::bake::BakedContainer;
 use crate::feature::UsesFeatures;
 use crate::fleet::{GuestReport, ServiceCondition, ServiceReport};
+use crate::pipeline::{AppService, AppSpec};
 use crate::resource::{FleetSpec, HealthProbe};
 
 fn parse(keys: &str) -> Result<FleetSpec, String> {
@@ -92,7 +94,6 @@ fn the_keys_decide_what_the_provider_checks() {
     assert!(matches!(http.probe(), HealthProbe::Http(_)));
     assert_eq!(http.instance_port(), Some(9000));
     for (keys, problem) in [
-        ("listen: '127.0.0.1:80'", "needs the key `serve`"),
         ("health: { tcp: { port: 1 }, command: x }", "only one of"),
         ("health: { tcp: 25 }", "tcp: { port: 25 }"),
         ("health: { command: ' ' }", "is empty"),
@@ -230,4 +231,67 @@ fn the_first_authority_stays_until_a_member_replaces_exactly_that_one() {
     let replace = || authority("three", Some("one"));
     assert_eq!(world.farm(replace()), CommandReply::Done);
     assert_eq!(world.farm(replace()), CommandReply::Unchanged);
+}
+
+/// Pushes a version whose container `site` runs as `web`, and with another command as `queue`.
+fn push_container(world: &mut World, commit: &str, ports: &[u16], has_health_check: bool) {
+    let queue = AppService {
+        args: vec!["work".to_owned()],
+        ..AppService::of_stage("site")
+    };
+    let services = [("web", AppService::of_stage("site")), ("queue", queue)];
+    world.commands.app = Some(Box::new(AppSpec {
+        services: services.map(|(name, one)| (name.to_owned(), one)).into(),
+        ..AppSpec::default()
+    }));
+    let container = BakedContainer {
+        layers: vec![Digest::of(commit.as_bytes())],
+        ports: ports.to_vec(),
+        has_health_check,
+    };
+    world.commands.containers = [("site".to_owned(), container)].into();
+    world.push(commit);
+    world.settle();
+}
+
+#[test]
+fn a_fleet_takes_its_port_and_check_from_the_container_of_each_version() {
+    let mut world = World::new(2);
+    world.farm(Command::RaiseVersion { to: 4 });
+    let listens = "listen: '127.0.0.1:8080'";
+    declare(&mut world, parse(listens).expect("valid")).expect("declared");
+    push_container(&mut world, "c1", &[3000], true);
+    push_container(&mut world, "c2", &[4000], false);
+    push_container(&mut world, "c3", &[80, 443], false);
+    let record = world.ledger.fleets().get("web-prod").expect("the fleet");
+    assert_eq!(record.good, Some(name("web:2")), "web:3 has two ports");
+    assert_eq!(record.spec.serve, None, "the declaration is unchanged");
+    let refusal = world.ledger.health_mismatch(&record.spec, &name("web:3"));
+    assert!(refusal.expect("refused").contains("the ports 80, 443"));
+    assert_eq!(world.ledger.watched_fleet(record).served_port(), Some(4000));
+
+    let batch = |keys: &str, version: &str| {
+        let mut record = record.clone();
+        record.spec = parse(keys).expect("valid");
+        world.ledger.fleet_of_batch(&record, Some(&name(version)))
+    };
+    let first = batch(listens, "web:1");
+    assert_eq!(first.served_port(), Some(3000));
+    assert_eq!(first.probe(), HealthProbe::Daemon);
+    assert_eq!(batch(listens, "web:2").probe(), HealthProbe::Tcp(4000));
+    let own = batch("serve: { port: 9 }, health: { tcp: { port: 8 } }", "web:1");
+    assert!(own.served_port() == Some(9) && !own.health.of_containers);
+    let queue = batch("services: [queue]", "web:1");
+    assert!(queue.serve.is_none() && !queue.health.of_containers);
+    let deployed = world.ledger.versions().get(&name::<VersionRef>("web:1"));
+    let deployed = deployed.expect("published").deploy();
+    assert_eq!(deployed.layers.last(), Some(&Digest::of(b"c1")));
+}
+
+#[test]
+fn listen_without_serve_is_refused_for_a_version_that_exposes_nothing() {
+    let mut world = serving();
+    let spec = parse("listen: '127.0.0.1:8080'").expect("valid");
+    let refusal = declare(&mut world, spec).expect_err("refused").to_string();
+    assert!(refusal.contains("exposes no port"), "{refusal}");
 }

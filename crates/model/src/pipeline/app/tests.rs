@@ -66,7 +66,7 @@ fn mistakes_in_an_app_are_named() {
         ("needs: [A]".to_owned(), "neither services nor commands"),
         (
             "services: { web: {} }".to_owned(),
-            "needs `command` or `unit`",
+            "needs `command`, `stage` or `unit`",
         ),
         ("services: { web: id }".to_owned(), "a service is a map"),
         (
@@ -144,4 +144,59 @@ fn a_boot_test_is_checked_against_the_app() {
     }
     let alone = "test: [{ boot: { settings: { env: { A: b } } } }]";
     assert_rejected(LINUX, alone, "needs the services or commands");
+}
+
+const STAGES: &str = "debian-13, stages: { site: { from: debian-12 }, tool: { from: debian-12 } }";
+
+#[test]
+fn services_and_commands_run_in_stages() {
+    let app = "app:
+  services:
+    web: { stage: site, command: site --port 80 }
+    api: { stage: site }
+    queue: { stage: site, args: [work, '', 0300] }
+  commands:
+    migrate: { stage: tool }
+    prune: { command: prune }
+";
+    let mut pipeline = parsed(STAGES, app).into_result().expect("valid");
+    let again = parse("oast.yaml", &file::to_yaml(&pipeline));
+    assert_eq!(again.value.as_ref(), Some(&pipeline));
+    expand_app(&mut pipeline);
+    let app = pipeline.bake.app().expect("the last step");
+    assert_eq!(Vec::from_iter(app.stages()), ["site", "tool"]);
+    assert_eq!(app.services["queue"].args, ["work", "", "0300"]);
+    let has_defaults = |name: &str| app.services[name].has_container_defaults(name);
+    assert_eq!(
+        ["web", "api", "queue"].map(has_defaults),
+        [true, true, false]
+    );
+    assert_eq!(pipeline.bake.steps[0].action.stages(), ["site", "tool"]);
+    let features = pipeline.bake.features();
+    assert!(features.contains(Feature::ContainerServices));
+}
+
+#[test]
+fn mistakes_in_containers_are_named() {
+    for (keys, expected) in [
+        ("services: { a: { stage: sight } }", "sight"),
+        ("commands: { a: { stage: tools } }", "tools"),
+        ("services: { a: { stage: site, unit: a } }", "both `stage`"),
+        ("services: { a: { command: a, args: [b] } }", "exclude"),
+        ("services: { a: { unit: a, args: [b] } }", "needs `stage`"),
+        ("services: { a: { stage: site, args: [] } }", "is empty"),
+        (
+            "commands: { a: { timeout: 1m } }",
+            "needs the key `command`",
+        ),
+        (
+            "commands: { a: { stage: site, command: a, args: [b] } }",
+            "exclude",
+        ),
+    ] {
+        assert_rejected(STAGES, &format!("app: {{ {keys} }}"), expected);
+    }
+    let warned = parsed(STAGES, "app: { user: a, services: { a: { stage: site } } }");
+    assert!(warned.value.is_some());
+    assert!(warned.problems[0].message.contains("does not apply"));
 }

@@ -84,6 +84,7 @@ fn golden_image(store: &ArtifactStore) -> NamedImage {
         channel: "stable".parse().unwrap(),
         image: BakedImage {
             base: "debian-12".to_owned(),
+            containers: Default::default(),
             arch: pipeline::Arch::Amd64,
             layers: vec![manifest::put(store, &record).unwrap()],
             disk: blob,
