@@ -77,10 +77,12 @@ pub enum Bug {
     NewestSecrets,
     /// The secrets of a fleet are looked up without the fleet.
     FleetlessSecrets,
+    /// A bake gets another team's image without a grant.
+    UnsharedBase,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 32] = [
+pub const ALL: [Bug; 33] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -113,6 +115,7 @@ pub const ALL: [Bug; 32] = [
     Bug::RepeatedCommand,
     Bug::NewestSecrets,
     Bug::FleetlessSecrets,
+    Bug::UnsharedBase,
 ];
 
 impl Bug {
@@ -151,6 +154,7 @@ impl Bug {
             Bug::RepeatedCommand => "repeated-command",
             Bug::NewestSecrets => "newest-secrets",
             Bug::FleetlessSecrets => "fleetless-secrets",
+            Bug::UnsharedBase => "unshared-base",
         }
     }
 
@@ -169,6 +173,7 @@ impl Bug {
             Bug::UnfinishedReplica => plan.is_on_azure(),
             Bug::RepeatedCommand => plan.runs_commands(),
             Bug::NewestSecrets | Bug::FleetlessSecrets => plan.has_releases(),
+            Bug::UnsharedBase => plan.shares_images(),
             Bug::TeamlessFleets => plan.shares_names,
             Bug::ApplyResetsSize => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,

@@ -16,6 +16,7 @@ pub mod releases;
 pub mod replicas;
 pub mod revoked;
 pub mod service;
+pub mod sharing;
 pub mod sizes;
 pub mod steps;
 pub mod submissions;
@@ -33,6 +34,8 @@ pub type Wrong = Option<String>;
 pub struct Checks {
     /// No secret crosses to another team.
     pub boundary: boundary::Boundary,
+    /// A team gets only the images that are shared with it.
+    pub grants: sharing::Grants,
     /// A command starts at most once.
     pub commands: commands::Commands,
     /// Instances that an expiry cannot know of.

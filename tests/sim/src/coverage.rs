@@ -205,6 +205,8 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("DeleteVersion", "not found"),
     ("DeleteVersion", "denied"),
     ("DeleteChannel", "not found"),
+    ("ShareImage", "done"),
+    ("ShareImage", "not found"),
     ("ExpireVersions", "done"),
     ("ScaleFleet", "done"),
     ("ForgetLayers", "done"),

@@ -123,6 +123,11 @@ impl Plan {
         self.starts_current() && Rng::new(self.seed).fork("commands").chance(500)
     }
 
+    /// Whether one team builds on an image that the other shares now and then.
+    pub fn shares_images(&self) -> bool {
+        self.starts_current() && Rng::new(self.seed).fork("sharing").chance(400)
+    }
+
     /// Whether the fleets are on Azure, where they roll out from fast copies.
     pub fn is_on_azure(&self) -> bool {
         self.starts_current() && Rng::new(self.seed).fork("azure").chance(400)

@@ -13,6 +13,7 @@ mod oracle;
 mod reception;
 mod releases;
 mod session;
+mod sharing;
 mod transport;
 mod webhook;
 mod work;

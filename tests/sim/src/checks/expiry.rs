@@ -76,6 +76,13 @@ impl Protected {
         for (id, run) in ledger.runs().iter() {
             used.extend(run.version().map(|own| (own.clone(), id.to_string())));
         }
+        for (name, child) in ledger.versions().iter() {
+            let ancestry = child.image.ancestry.iter();
+            let bases =
+                ancestry.filter_map(|ancestry| ledger.versions().get(ancestry.base.as_ref()?));
+            let shared = bases.filter(|base| base.team != child.team);
+            used.extend(shared.map(|base| (base.version.clone(), name.to_string())));
+        }
         used.retain(|(version, _)| ledger.versions().contains(version));
         Protected(used)
     }

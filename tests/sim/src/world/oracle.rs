@@ -18,7 +18,7 @@ use oast_replication::store::log::LogStore as _;
 use raft::eraftpb::EntryType;
 
 use crate::checks::digests::Point;
-use crate::checks::{boundary, expiry, revoked};
+use crate::checks::{boundary, expiry, revoked, sharing};
 use crate::machine::SimMachine;
 use crate::member::Node;
 use crate::world::World;
@@ -175,6 +175,8 @@ impl World {
             self.record_violation(wrong);
             let wrong = self.checks.replicas.check_state(self.oracle.ledger());
             self.record_violation(wrong);
+            let wrong = sharing::check_revocations(self.oracle.ledger());
+            self.record_violation(wrong);
             let wrong = boundary::check_owners(self.oracle.ledger());
             self.record_violation(wrong);
             self.trace.record(self.now, 7, applied);
@@ -217,6 +219,7 @@ impl World {
                 _ => None,
             };
             let applied = self.oracle.machine.apply(at, request.clone());
+            self.checks.grants.follow(self.oracle.ledger());
             let wrong = protected.and_then(|protected| protected.check(self.oracle.ledger()));
             self.record_violation(wrong);
             self.check_applied(&request, &applied);

@@ -55,6 +55,9 @@ pub fn with_secrets(ledger: &Ledger, mut assignment: TaskAssignment) -> TaskAssi
         assignment.secrets.extend(value);
     }
     releases::add_secrets(ledger, &mut assignment);
+    if planted(Bug::UnsharedBase) {
+        super::sharing::ignore_grants(ledger, &mut assignment);
+    }
     assignment
 }
 
@@ -123,6 +126,7 @@ impl World {
     pub fn begin_work(&mut self, worker: usize, assignment: TaskAssignment) {
         let token = assignment.token;
         self.record_violation(boundary::check_secrets(&assignment));
+        self.record_violation(self.checks.grants.check_inputs(&assignment));
         self.record_violation(self.checks.replicas.check_batch(&assignment.work));
         let release = self.release_of(&assignment);
         let longest = match &assignment.work {
@@ -317,6 +321,9 @@ impl World {
                 }
                 if self.plan.runs_commands() {
                     super::commands::add_commands(&mut pipeline);
+                }
+                if self.plan.shares_images() && recipe.steps < 2 {
+                    super::sharing::add_base(&self.plan, &mut pipeline);
                 }
                 if assignment.token.as_u64().is_multiple_of(TRESPASS_EVERY) {
                     self.use_foreign_names(&mut pipeline);

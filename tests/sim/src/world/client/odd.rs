@@ -289,6 +289,10 @@ impl World {
         {
             return (role, command);
         }
+        if plan.shares_images() && rng.chance(300) {
+            let command = crate::world::sharing::user_command(rng, plan, self.oracle.ledger());
+            return (role, command);
+        }
         // A random fleet is almost never both deployed and idle.
         let ledger = self.oracle.ledger();
         let mut fleets = ledger.fleets().iter();
