@@ -62,6 +62,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     problems.extend(names::unclear_types(&types));
     problems.extend(names::retired_words(&texts));
     problems.extend(docs::decisions(&texts));
+    problems.extend(docs::long_guides(&texts));
     problems.extend(docs::links(&texts, &paths));
     problems.extend(arrows::direct(workspace));
     problems.extend(arrows::reachable(workspace)?);

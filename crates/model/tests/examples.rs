@@ -97,3 +97,20 @@ fn the_azure_pipeline_is_right() {
         }
     }
 }
+
+#[test]
+fn the_complete_files_in_the_readme_and_the_guides_are_right() {
+    for page in ["README.md", "docs/pipelines.md", "docs/fleets.md"] {
+        let text = example(&format!("../{page}"));
+        let mut blocks = text
+            .split("```yaml\n")
+            .filter_map(|rest| rest.split("```").next());
+        let file = blocks.find(|block| block.starts_with("apiVersion"));
+        let file = file.expect("a complete file");
+        let problems = match file.contains("kind: Fleet") {
+            true => oast_model::resource::parse("farm.yaml", file).problems,
+            false => oast_model::pipeline::parse("oast.yaml", file).problems,
+        };
+        assert_eq!(problems, [], "{page}");
+    }
+}

@@ -131,8 +131,11 @@ async fn the_push_example_of_the_readme_starts_a_run() -> Result<()> {
     farm.apply(TEAM).await?;
     let checkout = Copy::new()?;
     let cli = farm.cli().at(checkout.folder());
-    cli.good(&["init", "--name", "app"])?;
-    let commit = checkout.commit("Add a pipeline", &[])?;
+    let files = [
+        ("package.json", r#"{"scripts":{"start":"node server.js"}}"#),
+        ("server.js", "require('http').createServer().listen(3000);"),
+    ];
+    checkout.commit("Add a service", &files)?;
 
     let readme = fs::read_to_string(need::workspace().join("README.md"))?;
     let mut blocks = readme
@@ -150,12 +153,14 @@ async fn the_push_example_of_the_readme_starts_a_run() -> Result<()> {
         .env("OAST_ADDR", farm.address(1))
         .env("OAST_TOKEN", farm.token("admin"))
         .env("TOKEN", farm.token("admin"))
+        .envs(["GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"].map(|name| (name, "you")))
+        .env("EMAIL", "you@example.com")
         .current_dir(checkout.folder())
         .output()?;
     ensure!(output.status.success(), "{output:?}");
     let started = until("the push starts a run", START, async || {
         let runs = cli.good(&["run", "list", "-o", "json"])?;
-        Ok(seen(runs.contains(&commit).then_some(()), runs))
+        Ok(seen(runs.contains("main").then_some(()), runs))
     });
     farm.explain(started.await)?;
     farm.finish().await

@@ -1,4 +1,4 @@
-//! Checks that decision pages have their sections and that links resolve.
+//! Checks that decision pages have their sections, that guides are short and that links resolve.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
@@ -16,6 +16,33 @@ const SECTIONS: [&str; 5] = [
 ];
 
 const DECISIONS: &str = "docs/decisions";
+
+/// The pages that teach. They are read from top to bottom, unlike the others.
+const GUIDES: [&str; 6] = [
+    "README.md",
+    "docs/tutorial.md",
+    "docs/concepts.md",
+    "docs/pipelines.md",
+    "docs/fleets.md",
+    "docs/channels.md",
+];
+/// The most words in a guide, without its code.
+const GUIDE_WORDS_MAX: usize = 1_500;
+
+/// Checks the length of each guide.
+pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
+    let is_guide = |page: &&TextFile| GUIDES.iter().any(|guide| page.path == Path::new(guide));
+    let too_long = |page: &TextFile| {
+        let lines = prose(&page.text);
+        let words = lines.iter().flat_map(|(_, line)| line.split_whitespace());
+        let words = words.count();
+        let what = format!(
+            "has {words} words, and a guide at most {GUIDE_WORDS_MAX}; move details to another page"
+        );
+        (words > GUIDE_WORDS_MAX).then(|| TidyProblem::new(page.path.display().to_string(), what))
+    };
+    texts.iter().filter(is_guide).filter_map(too_long).collect()
+}
 
 /// Checks name, number and sections of each decision page.
 pub fn decisions(texts: &[TextFile]) -> Vec<TidyProblem> {
@@ -187,6 +214,18 @@ mod tests {
                 "docs/a.md:2 link ../README.md#gone: no such heading",
             ]
         );
+    }
+
+    #[test]
+    fn only_the_prose_of_a_guide_is_limited() {
+        let long = "word ".repeat(GUIDE_WORDS_MAX + 1);
+        let texts = [
+            page("docs/fleets.md", &long),
+            page("docs/keys.md", &long),
+            page("README.md", &format!("```\n{long}\n```\n")),
+        ];
+        let places: Vec<String> = long_guides(&texts).into_iter().map(|p| p.place).collect();
+        assert_eq!(places, ["docs/fleets.md"]);
     }
 
     #[test]
