@@ -18,6 +18,7 @@ pub mod conformance;
 pub mod disk;
 pub mod driver;
 pub mod engine;
+pub(crate) mod inherit;
 mod installer;
 pub mod key;
 pub mod leaks;
@@ -25,7 +26,9 @@ pub mod lookup;
 pub mod registry;
 mod reuse;
 pub mod sbom;
+mod stage;
 pub mod steps;
 
 pub use active::{ActiveBake, BakeContext, BakeRequest};
 pub use reuse::InFlightLayers;
+pub use stage::{BakeStages, FinishedStage, StageExport};

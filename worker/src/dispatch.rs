@@ -13,7 +13,7 @@ use oast_model::task::{WorkOrder, WorkOutput};
 use crate::bake::cloud::CloudBaker;
 use crate::bake::engine::DiskEngine;
 use crate::bake::registry::RegistryBases;
-use crate::bake::{BakeContext, BakeRequest};
+use crate::bake::{BakeContext, BakeRequest, BakeStages};
 use crate::batch::{AssignedBatch, BatchExecutor};
 use crate::command::CommandExecutor;
 use crate::guest::GuestClient;
@@ -84,6 +84,7 @@ impl runner::TaskExecutor for TaskDispatcher {
                 publish,
             } => {
                 let request = BakeRequest {
+                    stages: BakeStages::resumed(done_in_stages),
                     bake: *bake,
                     tree,
                     trust,
@@ -103,7 +104,10 @@ impl runner::TaskExecutor for TaskDispatcher {
                         self.engine.bake(attempt, &self.bake_context, request).await
                     }
                     (pipeline::BakeEngine::AzureVm, Some(machines)) => {
-                        machines.bake(attempt, &self.bake_context, &request).await
+                        let context = &self.bake_context;
+                        self.engine
+                            .bake_in_cloud(&**machines, attempt, context, request)
+                            .await
                     }
                     (pipeline::BakeEngine::AzureVm, None) => Err(AttemptError::errored(
                         missing_provider_message(ProviderKind::Azure),

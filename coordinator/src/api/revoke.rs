@@ -73,7 +73,7 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
     let known = ledger.layers().iter();
     let known = known.flat_map(|(_, layer)| [layer.key, layer.manifest]);
     let versions = ledger.versions().iter();
-    let published = versions.flat_map(|(_, version)| version.image.layers.iter().copied());
+    let published = versions.flat_map(|(_, version)| version.image.source_layers().copied());
     let named: BTreeSet<Digest> = known
         .chain(published)
         .chain(ledger.revoked().keys().copied())

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Claims live in the leader's memory, because losing them only costs time: the ledger keeps one
-//! result even if a step runs twice. A lease builds one layer at a time and holds no claim while it
-//! waits, so deadlock is impossible.
+//! result even if a step runs twice. A lease builds one layer at a time in each stage, and a step
+//! with a claim waits for no other claim, so deadlock is impossible.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use oast_model::digest::Digest;
 use oast_model::ids::LeaseToken;
 use oast_model::ledger::Ledger;
 use oast_model::names::WorkerName;
-use oast_model::task::StepPhase;
+use oast_model::pipeline::StageName;
+use oast_model::task::StepRecord;
 
 /// A step in progress.
 #[derive(Clone, Copy, Debug)]
@@ -24,9 +25,9 @@ struct StepClaim {
     step: u16,
 }
 
-/// Claims by lease.
+/// Claims by lease and stage.
 #[derive(Debug, Default)]
-pub(super) struct StepClaims(BTreeMap<LeaseToken, StepClaim>);
+pub(super) struct StepClaims(BTreeMap<(LeaseToken, Option<StageName>), StepClaim>);
 
 impl StepClaims {
     /// Claims a layer for a lease, or returns the current holder. An ended lease gets neither,
@@ -38,26 +39,26 @@ impl StepClaims {
         token: LeaseToken,
         step: u16,
     ) -> Option<WorkerName> {
-        self.0.retain(|token, claim| holds(ledger, *token, claim));
-        let mut others = self.0.iter().filter(|(other, _)| **other != token);
-        if let Some((other, _)) = others.find(|(_, claim)| claim.key == key) {
+        self.0
+            .retain(|(token, _), claim| open_step(ledger, *token, claim.step).is_some());
+        let mut others = self.0.iter().filter(|((other, _), _)| *other != token);
+        if let Some(((other, _), _)) = others.find(|(_, claim)| claim.key == key) {
             let lease = ledger.leases().get(other);
             return lease.map(|lease| lease.worker.clone());
         }
-        let claim = StepClaim { key, step };
-        if holds(ledger, token, &claim) {
-            self.0.insert(token, claim);
+        if let Some(record) = open_step(ledger, token, step) {
+            self.0
+                .insert((token, record.stage.clone()), StepClaim { key, step });
         }
         None
     }
 }
 
-/// Whether the lease is live and the step is unfinished.
-fn holds(ledger: &Ledger, token: LeaseToken, claim: &StepClaim) -> bool {
-    let lease = ledger.leases().get(&token);
-    let task = lease.and_then(|lease| ledger.tasks().get(&lease.task));
-    let step = task.and_then(|task| task.steps.get(usize::from(claim.step)));
-    step.is_some_and(|step| !matches!(step.phase, StepPhase::Done { .. }))
+/// The step, if the lease is live and the step is unfinished.
+fn open_step(ledger: &Ledger, token: LeaseToken, step: u16) -> Option<&StepRecord> {
+    let task = ledger.tasks().get(&ledger.leases().get(&token)?.task)?;
+    let record = task.steps.get(usize::from(step));
+    record.filter(|record| record.layer().is_none())
 }
 
 #[cfg(test)]

@@ -214,12 +214,11 @@ impl<'a> BootstrapJob<'a> {
         &self,
         max_age: Duration,
     ) -> Result<(VerifiedArchives, InstallPlan, String), BaseError> {
-        let mut packages: Vec<String> = self
-            .distribution
-            .packages
-            .iter()
-            .map(|name| (*name).to_owned())
-            .collect();
+        let system: &[&str] = match self.request.kernel {
+            true => self.distribution.packages,
+            false => &["apt"],
+        };
+        let mut packages: Vec<String> = system.iter().map(|name| (*name).to_owned()).collect();
         if self.request.kernel {
             let kernel = self
                 .distribution

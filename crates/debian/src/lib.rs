@@ -70,7 +70,7 @@ pub struct BaseRequest {
     pub architecture: String,
     /// Packages in addition to the base system.
     pub packages: Vec<String>,
-    /// Whether the system is bootable and so has a kernel.
+    /// Whether the system is bootable, and so has a kernel and systemd.
     pub kernel: bool,
     /// Lines of the image's own `sources.list`; empty means the distribution's public archive.
     pub sources: Vec<String>,

@@ -116,7 +116,7 @@ pub fn unused_layers(ledger: &Ledger, keep: Duration, now: Timestamp) -> Vec<Dig
     let versions = ledger.versions().iter().map(|(_, version)| version);
     let young = versions.filter(|version| !is_old(version.published_at));
     let used: BTreeSet<Digest> = young
-        .flat_map(|version| version.image.layers.iter().copied())
+        .flat_map(|version| version.image.source_layers().copied())
         .collect();
     let layers = ledger.layers().iter();
     layers

@@ -10,6 +10,7 @@ use oast_daemon::task::TaskRegistry;
 use oast_disk::layer::LayerRecord;
 use oast_model::azure::PublishTargets;
 use oast_model::bake::{CachedLayer, TrustScope};
+use oast_model::container::ContainerConfig;
 use oast_model::names::{ChannelName, ImageName, SecretName, WorkerName};
 use oast_model::pipeline::{BakeEngine, BakeSpec, CopyFiles, CopySource, StepAction};
 use oast_model::task::NamedImage;
@@ -19,8 +20,10 @@ use super::key::{KeyInputs, KeyScope};
 use super::lookup::LayerLookup;
 use super::registry::RegistryBases;
 use super::reuse::InFlightLayers;
+use super::stage::{BakeStages, FinishedStage};
 use super::steps::run::StepLabel;
 use crate::runner::{AttemptError, TaskAttempt};
+use crate::tree_path::normal_path;
 
 /// The worker resources that all bakes share, whichever backend runs them.
 #[derive(Clone, Debug)]
@@ -66,10 +69,12 @@ pub struct BakeRequest {
     pub limited: BTreeMap<SecretName, String>,
     /// Where the image will be published.
     pub publish: PublishTargets,
+    /// The progress of the stages, which the image and each stage share.
+    pub stages: BakeStages,
 }
 
-/// One attempt at a bake. An `index` counts the recipe's steps from 0; reports and logs number them
-/// from 1, because the base is 0.
+/// One attempt at the image of a bake, or at one of its stages. An `index` counts the recipe's steps
+/// from 0. Reports and logs use the number in a step's label, which counts all stages and bases.
 #[derive(Debug)]
 pub struct ActiveBake<'a> {
     /// The worker's resources.
@@ -117,21 +122,61 @@ impl<'a> ActiveBake<'a> {
 
     /// The base's label for users.
     pub fn base_label(&self) -> StepLabel {
-        StepLabel {
-            number: 0,
-            title: format!("base {}", self.request.bake.from),
-            place: None,
-        }
+        self.label_at(0)
     }
 
     /// A step's label for users.
     pub fn label(&self, index: usize) -> StepLabel {
-        let step = &self.request.bake.steps[index];
+        self.label_at(index + 1)
+    }
+
+    /// The label at a position, which counts from the base.
+    pub fn label_at(&self, position: usize) -> StepLabel {
+        let chain = self.request.bake.own_chain();
+        let number = chain.first + position;
         StepLabel {
-            number: u16::try_from(index + 1).unwrap_or(u16::MAX),
-            title: step.title(),
-            place: step.place(),
+            number: u16::try_from(number).unwrap_or(u16::MAX),
+            title: chain.title(number),
+            place: chain.step(number).and_then(|step| step.place()),
         }
+    }
+
+    /// Writes a line to the base's log.
+    pub fn log_base(&self, text: impl AsRef<str>) {
+        self.attempt.log.engine(self.base_label().number, text);
+    }
+
+    /// The key that names the base, for messages.
+    pub fn base_path(&self) -> String {
+        match &self.request.bake.scope {
+            Some(scope) => format!("bake.stages.{}.from", scope.name),
+            None => "bake.from".to_owned(),
+        }
+    }
+
+    /// A stage that the current step reads. The loop has waited for it.
+    pub fn stage(&self, name: &str) -> Result<Arc<FinishedStage>, AttemptError> {
+        let finished = self.request.stages.finished(name);
+        finished.ok_or_else(|| AttemptError::errored(format!("stage {name} is not finished")))
+    }
+
+    /// The configuration with which a stage ends.
+    pub fn stage_config(&self, name: &str) -> Option<&'a ContainerConfig> {
+        self.request.stages.configs.get(name)
+    }
+
+    /// The digest of the commit's file that `mirror` names as its keyring.
+    pub fn mirror_keyring(&self) -> Result<Option<Digest>, AttemptError> {
+        let mirror = self.request.bake.mirror.as_ref();
+        let Some(path) = mirror.and_then(|mirror| mirror.keyring.as_ref()) else {
+            return Ok(None);
+        };
+        let digest = self.tree.digest_under(normal_path(path));
+        digest.map(Some).ok_or_else(|| {
+            AttemptError::failed(format!(
+                "the commit has no {path}, which bake.mirror names as keyring"
+            ))
+        })
     }
 
     /// Describes a stored layer for a report.

@@ -1,12 +1,13 @@
 //! The bake loop, from the base through its steps to the image.
 //!
 //! ```text
-//! keys of all steps --FindLayers--> the farm's layers
+//! keys of the steps, up to one that reads an unfinished stage --FindLayers--> the farm's layers
 //! the base, then each step:
 //!     finished by an earlier attempt --------------------------------------------.
 //!     cached, or built by another bake while this one waits ---> StepFinished ---+--> next step
 //!     claimed --> StepStarted --> built by the backend --------> StepFinished ---'
-//! all layers --> BakedImage
+//!     has no key yet: wait for its stages, then compute and look up the next keys
+//! all layers --> BakedImage, or a finished stage
 //! ```
 //!
 //! A step is reported only after its layer and log are durable. A new attempt resumes after the last
@@ -20,7 +21,7 @@ use oast_artifacts::Digest;
 use oast_daemon::metrics::{CounterFamily, HistogramFamily, Metric};
 use oast_daemon::task::holding;
 use oast_model::bake::{BakedImage, CachedLayer};
-use oast_model::pipeline::StepAction;
+use oast_model::pipeline::{OsFamily, StepAction};
 use oast_model::task::TaskReport;
 
 use super::ActiveBake;
@@ -35,24 +36,48 @@ pub async fn run(
     bake: &ActiveBake<'_>,
     backend: &mut dyn BakeBackend,
 ) -> Result<BakedImage, AttemptError> {
-    if u16::try_from(bake.request.bake.steps.len()).is_err() {
+    run_steps(bake, backend).await?;
+    for stage in bake.request.bake.used_stages() {
+        bake.request.stages.wait_for(stage).await?;
+    }
+    backend.finish_image().await
+}
+
+/// Brings the base and all steps to their layers, without building an image of them.
+pub async fn run_steps(
+    bake: &ActiveBake<'_>,
+    backend: &mut dyn BakeBackend,
+) -> Result<(), AttemptError> {
+    let recipe = &bake.request.bake;
+    if u16::try_from(recipe.own_chain().last()).is_err() {
         return Err(AttemptError::failed("a bake has at most 65,535 steps"));
+    }
+    if let Some(stage) = recipe.from.stage() {
+        bake.request.stages.wait_for(stage).await?;
     }
     let base = backend.resolve_base(bake.request.done.first()).await?;
     let metrics = &bake.context.metrics;
     let mut driver = BakeDriver {
         bake,
         backend,
-        keys: bake.layer_keys(&base)?,
+        keys: vec![base.key],
+        parent_key: base.parent_key,
+        os: base.os,
+        looked_up: 0,
         base_layer: base.layer,
         farm_layers: BTreeMap::new(),
         finished: Vec::new(),
         step_results: metrics.counters(Metric::StepsTotal),
         step_seconds: metrics.histograms(Metric::StepSeconds),
     };
+    driver.add_keys().await?;
     driver.resume().await?;
-    driver.look_up_layers().await;
-    while driver.finished.len() < driver.keys.len() {
+    while driver.finished.len() <= recipe.steps.len() {
+        while driver.keys.len() <= driver.finished.len() {
+            driver.wait_for_stages().await?;
+            driver.add_keys().await?;
+        }
+        driver.look_up_layers().await;
         let cached = driver.next_cached_layers().await?;
         if cached.is_empty() {
             let step = driver.obtain_next_layer().await?;
@@ -62,15 +87,20 @@ pub async fn run(
             driver.finish_step(StepResult::cached(layer)).await?;
         }
     }
-    driver.backend.finish_image().await
+    Ok(())
 }
 
 /// The state of the loop. A `position` counts from the base, which is 0.
 struct BakeDriver<'a> {
     bake: &'a ActiveBake<'a>,
     backend: &'a mut dyn BakeBackend,
-    /// The key at each position.
+    /// The key at each position, as far as they are known.
     keys: Vec<Digest>,
+    /// The key from which the next one is derived.
+    parent_key: Digest,
+    os: OsFamily,
+    /// How many keys have been looked up.
+    looked_up: usize,
     /// The base's layer, if it is never built here.
     base_layer: Option<CachedLayer>,
     /// The farm's layers for the unfinished steps, by key.
@@ -108,10 +138,31 @@ impl<'a> BakeDriver<'a> {
     }
 
     fn label(&self, position: usize) -> StepLabel {
-        match position.checked_sub(1) {
-            None => self.bake.base_label(),
-            Some(index) => self.bake.label(index),
+        self.bake.label_at(position)
+    }
+
+    /// Computes the next keys, up to the first step that reads an unfinished stage.
+    async fn add_keys(&mut self) -> Result<(), AttemptError> {
+        let stages = &self.bake.request.stages;
+        while let Some(step) = self.bake.request.bake.steps.get(self.keys.len() - 1) {
+            let read = step.action.stages();
+            if read.iter().any(|stage| stages.finished(stage).is_none()) {
+                break;
+            }
+            let index = self.keys.len() - 1;
+            self.parent_key = self.bake.layer_key(index, self.parent_key, self.os).await?;
+            self.keys.push(self.parent_key);
         }
+        Ok(())
+    }
+
+    /// Waits for the stages that the first step without a key reads.
+    async fn wait_for_stages(&self) -> Result<(), AttemptError> {
+        let action = self.action(self.keys.len());
+        for stage in action.map(StepAction::stages).unwrap_or_default() {
+            self.bake.request.stages.wait_for(stage).await?;
+        }
+        Ok(())
     }
 
     /// Continues from the steps that earlier attempts finished. The ledger has their layers, and
@@ -134,13 +185,18 @@ impl<'a> BakeDriver<'a> {
         Ok(())
     }
 
+    /// Looks up the keys that are new since the last call.
     async fn look_up_layers(&mut self) {
-        if self.bake.request.no_cache {
+        let from = self.looked_up.max(self.finished.len());
+        self.looked_up = self.keys.len();
+        let keys = self.keys.get(from..).unwrap_or_default();
+        if keys.is_empty() || self.bake.request.no_cache {
             return;
         }
-        let (first, token) = (self.finished.len(), self.bake.attempt.lease.token);
-        let keys = self.keys.get(first..).unwrap_or_default();
-        self.farm_layers = self.bake.context.finder.find(first, keys, token).await;
+        let first = self.bake.request.bake.own_chain().first + from;
+        let token = self.bake.attempt.lease.token;
+        let found = self.bake.context.finder.find(first, keys, token).await;
+        self.farm_layers.extend(found);
     }
 
     /// The layers of the next steps, as far as they need no work. Empty if the very next step does.
@@ -296,7 +352,9 @@ impl<'a> BakeDriver<'a> {
             return Ok(StepResult::cached(self.accept_layer(layer, label).await?));
         }
         let (clock, attempt) = (&self.bake.context.clock, self.bake.attempt);
-        let step = label.number;
+        let (step, stages) = (label.number, &self.bake.request.stages);
+        let _turn = stages.take_turn().await;
+        stages.running().insert(step);
         attempt.report(&TaskReport::StepStarted { step }).await;
         attempt.log.engine(step, &label.title);
         let start = clock.monotonic();
@@ -308,6 +366,9 @@ impl<'a> BakeDriver<'a> {
             self.accept_layer(layer, label).await
         };
         let layer = building.await;
+        if layer.is_err() {
+            stages.running().remove(&step);
+        }
         Ok(StepResult {
             layer: layer.inspect_err(|_| self.step_results.with(&["failed"]).inc())?,
             duration: Some(clock.monotonic().saturating_sub(start)),
@@ -363,6 +424,7 @@ impl<'a> BakeDriver<'a> {
             took_ms: u64::try_from(millis).unwrap_or(u64::MAX),
         };
         attempt.report(&report).await;
+        self.bake.request.stages.running().remove(&number);
         self.backend
             .push_layer(&result.layer, result.is_shared)
             .await?;

@@ -49,6 +49,7 @@ mod origin;
 mod packages;
 mod progress;
 mod scratch;
+mod stages;
 mod unsolved;
 
 pub use scratch::ScratchSteps;
@@ -123,30 +124,32 @@ impl From<CacheError> for AttemptError {
 }
 
 impl DiskEngine {
-    /// Runs [the bake loop](driver::run) with sandboxes as its backend.
+    /// Runs [the bake loop](driver::run) with sandboxes as its backend, for the image and its stages.
     pub async fn bake(
         &self,
         attempt: &TaskAttempt,
         context: &BakeContext,
         mut request: BakeRequest,
     ) -> Result<BakedImage, AttemptError> {
-        if request.done.is_empty() {
-            self.look_up(attempt, &mut request.bake.from).await?;
-        }
+        self.prepare(attempt, &mut request).await?;
         let bake = ActiveBake::open(context, attempt, &request).await?;
-        let keyring = match request
-            .bake
-            .mirror
-            .as_ref()
-            .and_then(|m| m.keyring.as_ref())
-        {
-            None => None,
-            Some(path) => Some(bake.tree.digest_under(normal_path(path)).ok_or_else(|| {
-                AttemptError::failed(format!(
-                    "the commit has no {path}, which bake.mirror names as keyring"
-                ))
-            })?),
-        };
+        let keyring = bake.mirror_keyring()?;
+        let (workspace, folder) = self.workspace(attempt)?;
+        let cancel = CancellationToken::new();
+        let mut backend = SandboxBackend::new(self, &bake, keyring, folder, cancel.clone());
+        let image = holding(workspace, async move {
+            // Blocking work notices when this future is dropped.
+            let _guard = cancel.drop_guard();
+            driver::run(backend.bake, &mut backend).await
+        });
+        self.beside_stages(&bake, Box::pin(image)).await
+    }
+
+    /// A directory for partial results, which is removed with its guard.
+    fn workspace(
+        &self,
+        attempt: &TaskAttempt,
+    ) -> Result<(ScratchFolder, Utf8PathBuf), AttemptError> {
         let prefix = format!("{}-", attempt.lease.token);
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, &prefix, &self.tasks)
             .map_err(|err| {
@@ -155,18 +158,11 @@ impl DiskEngine {
         oast_disk::acl::remove_inherited(folder.as_std_path())
             .and_then(|()| allow_traversal(folder.as_std_path()))
             .map_err(|err| AttemptError::errored(format!("open up {}: {err}", self.work_folder)))?;
-        let cancel = CancellationToken::new();
-        let mut backend = SandboxBackend::new(self, &bake, keyring, folder, cancel.clone());
-        holding(workspace, async move {
-            // Blocking work notices when this future is dropped.
-            let _guard = cancel.drop_guard();
-            driver::run(backend.bake, &mut backend).await
-        })
-        .await
+        Ok((workspace, folder))
     }
 
     /// The context for building bases.
-    fn base_context(&self, attempt: &TaskAttempt, cancel: CancellationToken) -> BaseContext {
+    fn base_context(&self, bake: &ActiveBake<'_>, cancel: CancellationToken) -> BaseContext {
         let launcher = self.step_context.launcher.clone();
         let host_base = launcher.idmap().host_base();
         let runtime = tokio::runtime::Handle::current();
@@ -196,7 +192,8 @@ impl DiskEngine {
             confined: Arc::new(confined),
             clock: self.clock.clone(),
             progress: Arc::new(LogProgress {
-                attempt: attempt.clone(),
+                attempt: bake.attempt.clone(),
+                step: bake.base_label().number,
                 noted: Mutex::default(),
             }),
             host_base,
@@ -263,7 +260,7 @@ impl BakeBackend for SandboxBackend<'_> {
     }
 
     async fn prepare_step(&mut self, index: usize) -> Result<(), AttemptError> {
-        if self.shared_disk.is_none() && self.is_first_unshared(index) {
+        if !self.is_stage() && self.shared_disk.is_none() && self.is_first_unshared(index) {
             self.shared_disk = Some(self.prepare_disk(&self.base_context).await?);
         }
         Ok(())
@@ -329,7 +326,7 @@ impl<'a> SandboxBackend<'a> {
             bake,
             attempt: bake.attempt,
             request: bake.request,
-            base_context: engine.base_context(bake.attempt, cancel),
+            base_context: engine.base_context(bake, cancel),
             keyring,
             indices: None,
             folder,
@@ -367,10 +364,13 @@ impl<'a> SandboxBackend<'a> {
             distribution: distribution.to_owned(),
             architecture: bake.arch.as_str().to_owned(),
             packages: bake.packages.clone(),
-            kernel: true,
+            kernel: !self.is_stage(),
             sources: bake.sources.clone(),
             mirror,
-            tools: loader::packages(bake.disk.boot),
+            tools: match self.is_stage() {
+                true => Vec::new(),
+                false => loader::packages(bake.disk.boot),
+            },
         })
     }
 
@@ -407,14 +407,11 @@ impl<'a> SandboxBackend<'a> {
         )
         .await
         .map_err(|err| self.unresolved_packages_error(&err))?;
-        self.attempt.log.engine(
-            0,
-            format!(
-                "base {}: {} packages",
-                request.distribution,
-                resolved.packages.len()
-            ),
-        );
+        self.bake.log_base(format!(
+            "base {}: {} packages",
+            request.distribution,
+            resolved.packages.len()
+        ));
         let key = key::base(
             self.bake.key_scope(),
             &self.request.bake,

@@ -93,7 +93,7 @@ fn digest(
 /// The key of a base. `index` is the digest of the verified package indices.
 pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index: &str) -> Digest {
     let mirror = bake.mirror.as_ref();
-    let step = json!({
+    let mut step = json!({
         "base": bake.from.to_string(),
         "packages": bake.packages,
         "sources": bake.sources,
@@ -102,6 +102,9 @@ pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index
             "components": mirror.components,
         })),
     });
+    if bake.scope.is_some() {
+        step["kernel"] = json!(false);
+    }
     let trust = match mirror {
         Some(_) => scope.trust.to_string(),
         None => EVERYBODY.to_owned(),
@@ -111,6 +114,12 @@ pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index
         .into_iter()
         .collect();
     digest(scope, None, &step, &BTreeMap::new(), &inputs, index, &trust)
+}
+
+/// The key of the empty base.
+pub fn scratch(scope: KeyScope<'_>) -> Digest {
+    let step = json!({ "base": "scratch" });
+    digest(scope, None, &step, &BTreeMap::new(), &[], "", EVERYBODY)
 }
 
 /// The key of the layer below a package base, which holds the packages before they are configured.

@@ -114,9 +114,9 @@ pub fn pipeline_inputs(
         }));
     };
     let bake = &pipeline.bake;
-    for (at, step) in bake.steps.iter().enumerate() {
+    for (number, step) in bake.numbered_steps() {
         let label = StepLabel {
-            number: u16::try_from(at + 1).unwrap_or(u16::MAX),
+            number,
             title: step.title(),
             place: step.place(),
         };
@@ -128,8 +128,12 @@ pub fn pipeline_inputs(
             add(&label, config.folders().collect(), false);
         }
     }
-    if let BaseImage::File(BaseFile { place, .. }) = &bake.from {
-        add("bake.from", sources(place), true);
+    for chain in bake.chains() {
+        if let BaseImage::File(BaseFile { place, .. }) = chain.from {
+            let stage = chain.stage.map(|stage| format!(".stages.{stage}"));
+            let key = format!("bake{}.from", stage.unwrap_or_default());
+            add(&key, sources(place), true);
+        }
     }
     if let Some(mirror) = &bake.mirror {
         add(

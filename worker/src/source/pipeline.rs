@@ -165,10 +165,8 @@ pub(super) fn check_sources_exist(
 ) -> Result<(), AttemptError> {
     let missing: Vec<String> = pipeline
         .bake
-        .steps
-        .iter()
-        .enumerate()
-        .flat_map(|(place, step)| {
+        .numbered_steps()
+        .flat_map(|(number, step)| {
             // A path that contains an input is known only after substitution.
             let sources = step.action.sources().into_iter();
             let missing = sources.filter(|source| {
@@ -176,9 +174,8 @@ pub(super) fn check_sources_exist(
             });
             missing.map(move |source| {
                 format!(
-                    "{path}:{}: step {} needs {source}, which the commit does not have",
-                    step.line,
-                    place + 1
+                    "{path}:{}: step {number} needs {source}, which the commit does not have",
+                    step.line
                 )
             })
         })

@@ -74,6 +74,7 @@ pub async fn the_sandbox_backend_passes_the_bake_conformance_suite(bench: &Bench
         no_cache: false,
         registry: Default::default(),
         limited: BTreeMap::new(),
+        stages: Default::default(),
         publish: Default::default(),
     };
     let harness = BakeHarness::new(

@@ -573,6 +573,7 @@ impl CheckRun<'_> {
             no_cache: true,
             registry: Default::default(),
             limited: BTreeMap::new(),
+            stages: Default::default(),
             publish: Default::default(),
         };
         let bake_context = BakeContext {

@@ -112,6 +112,7 @@ pub fn request(stage: &Stage, os: OsFamily, last: &str) -> BakeRequest {
         no_cache: false,
         registry: Default::default(),
         limited: BTreeMap::new(),
+        stages: Default::default(),
         publish: Default::default(),
     }
 }

@@ -228,7 +228,9 @@ pub(super) fn report(
     }
     match report {
         TaskReport::StepStarted { step } => step_started(ledger, cx, token, lease.task, step),
-        TaskReport::StepAbandoned { step } => step_abandoned(ledger, cx, token, lease.task, step),
+        TaskReport::StepAbandoned { step } => {
+            Ok(step_abandoned(ledger, cx, token, lease.task, step))
+        }
         TaskReport::StepFinished {
             step,
             layer,
@@ -303,21 +305,20 @@ fn step_abandoned(
     token: LeaseToken,
     id: TaskId,
     step: u16,
-) -> Result<CommandReply, CommandRejection> {
+) -> CommandReply {
     let task = ledger.tasks.get(&id).expect("a live lease has a task");
     let phase = task.steps.get(usize::from(step)).map(|step| &step.phase);
     let is_running = matches!(phase, Some(StepPhase::Running { token: own, .. }) if *own == token);
+    // The worker may have been stopped between a step's end and its report.
     if !is_running || !ledger.has(Feature::BuildStages) {
-        return Err(CommandRejection::WrongState(format!(
-            "step {step} of task {id} is not running"
-        )));
+        return CommandReply::Unchanged;
     }
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
     // Running => Pending
     task.steps[usize::from(step)].phase = StepPhase::Pending;
     let owner = task.owner.clone();
     touch(ledger, cx, &owner);
-    Ok(CommandReply::Done)
+    CommandReply::Done
 }
 
 /// Handles a report of a revoked layer, which the worker either rebuilt identically or reused

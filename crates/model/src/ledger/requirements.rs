@@ -29,7 +29,9 @@ impl Ledger {
                 let has_azure_base =
                     bake.is_some_and(|bake| matches!(bake.from, BaseImage::Azure(_)));
                 class.provider = (uses_azure_vm || has_azure_base).then_some(ProviderKind::Azure);
-                class.arch = local_bake.map(|bake| bake.arch);
+                // Stages always run on the worker.
+                let with_stages = bake.filter(|bake| !bake.stages.is_empty());
+                class.arch = local_bake.or(with_stages).map(|bake| bake.arch);
                 class.guest = pipeline.and_then(GuestKind::of);
             }
             TaskKind::Test => {

@@ -114,7 +114,7 @@ impl SandboxBackend<'_> {
         }
         let disks = self.engine.disks.clone();
         let log = self.attempt.log.clone();
-        let last = u16::try_from(self.finished.len()).unwrap_or(u16::MAX) - 1;
+        let last = self.bake.label_at(self.request.bake.steps.len()).number;
         let began = self.engine.clock.monotonic();
         let turn = self.engine.locks.take(self.lowest()).await;
         let making = move || disks.make(&chain, &|text| log.engine(last, text));

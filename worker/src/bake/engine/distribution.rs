@@ -74,7 +74,9 @@ impl SandboxBackend<'_> {
             since: Some(began),
         };
         let stored = self.store(root, facts).await?;
-        self.begin_disk(&stored, root, context).await?;
+        if !self.is_stage() {
+            self.begin_disk(&stored, root, context).await?;
+        }
         Ok(stored)
     }
 }

@@ -13,6 +13,7 @@ use oast_model::pipeline::StepAction;
 use super::SandboxBackend;
 use super::packages::named;
 use crate::bake::backend::BuiltLayer;
+use crate::bake::inherit;
 use crate::bake::key::StepEnvironment;
 use crate::runner::AttemptError;
 
@@ -73,11 +74,16 @@ impl SandboxBackend<'_> {
             key: layer.key,
             manifest: layer.manifest,
         });
+        let mut parts = self.bake.key_inputs.parts_of(key);
+        if place == 0 {
+            let config = self.request.base_config(&self.request.bake.from);
+            parts.extend(inherit::to_parts(&config));
+        }
         let facts = LayerFacts {
             key,
             below: upper.below.or(finished),
             inputs: self.inputs(place)?,
-            parts: self.bake.key_inputs.parts_of(key),
+            parts,
             disk: upper.disk,
             since: self.is_repeatable(place).then_some(began),
         };

@@ -60,6 +60,7 @@ impl DiskEngine {
     pub(super) async fn look_up(
         &self,
         attempt: &TaskAttempt,
+        number: u16,
         from: &mut BaseImage,
     ) -> Result<(), AttemptError> {
         let BaseImage::File(BaseFile { place, .. }) = from else {
@@ -95,7 +96,7 @@ impl DiskEngine {
         })?;
         attempt
             .log
-            .engine(0, format!("{url} is {found}, {list} says"));
+            .engine(number, format!("{url} is {found}, {list} says"));
         *checksum = found;
         Ok(())
     }
@@ -105,7 +106,8 @@ impl SandboxBackend<'_> {
     pub(super) async fn base_key(&mut self) -> Result<Digest, AttemptError> {
         match &self.request.bake.from {
             BaseImage::Distribution { .. } => self.distribution_key().await,
-            BaseImage::Image { .. } => {
+            BaseImage::Scratch => Ok(key::scratch(self.bake.key_scope())),
+            BaseImage::Image { .. } | BaseImage::Stage(_) => {
                 let top = self.parents.last();
                 let top =
                     top.ok_or_else(|| AttemptError::errored("the parent image has no layers"))?;
@@ -137,7 +139,8 @@ impl SandboxBackend<'_> {
                 let digest = self.bake.tree.digest_under(normal_path(path));
                 let digest = digest.ok_or_else(|| {
                     AttemptError::failed(format!(
-                        "bake.from names {path}, which the commit does not have"
+                        "{} names {path}, which the commit does not have",
+                        self.bake.base_path()
                     ))
                 })?;
                 Ok(format!("blake3:{digest}"))
@@ -208,6 +211,18 @@ impl SandboxBackend<'_> {
                 return Err(AttemptError::errored(format!(
                     "the image {image} is not made here"
                 )));
+            }
+            BaseImage::Stage(name) => {
+                return Err(AttemptError::errored(format!(
+                    "the stage {name} is not made here"
+                )));
+            }
+            BaseImage::Scratch => {
+                return Ok(UpperFolder {
+                    folder: self.make_empty_root()?,
+                    below: None,
+                    disk: None,
+                });
             }
             BaseImage::Template => return Err(unresolved_template_error()),
             BaseImage::File(file) => (
@@ -287,7 +302,7 @@ impl SandboxBackend<'_> {
             }
         })?;
         for line in imported.left_out {
-            self.attempt.log.engine(0, line);
+            self.bake.log_base(line);
         }
         if !TOPS
             .iter()
@@ -310,13 +325,10 @@ impl SandboxBackend<'_> {
         };
         let stored = self.engine.tasks.blocking("keep-disk", keeping).await?;
         let stored = stored.map_err(|err| AttemptError::error(&err))?;
-        self.attempt.log.engine(
-            0,
-            format!(
-                "the disk of {} bytes is kept; its root has {} bytes at {}",
-                stored.len, kept.root_len, kept.root_start
-            ),
-        );
+        self.bake.log_base(format!(
+            "the disk of {} bytes is kept; its root has {} bytes at {}",
+            stored.len, kept.root_len, kept.root_start
+        ));
         Ok(Some(BaseDisk {
             blob: stored.blob,
             size: stored.len,
@@ -373,22 +385,27 @@ impl SandboxBackend<'_> {
         })
     }
 
-    /// The parent image's layer chain; empty unless the base is an image.
+    /// The base's layer chain; empty unless the base is an image or a stage.
     pub(super) async fn parents(
         &self,
         finished: Option<&CachedLayer>,
     ) -> Result<Vec<CachedLayer>, AttemptError> {
+        if let Some(stage) = self.request.bake.from.stage() {
+            return Ok(self.bake.stage(stage)?.layers.clone());
+        }
         let BaseImage::Image { image, channel } = &self.request.bake.from else {
             return Ok(Vec::new());
         };
         if let Some(top) = finished {
             return self.chain_below(top).await;
         }
-        let named = self.bake.named_image(image, channel, "bake.from")?;
-        self.attempt.log.engine(
-            0,
-            format!("base {image}@{channel} is version {}", named.version.number),
-        );
+        let named = self
+            .bake
+            .named_image(image, channel, &self.bake.base_path())?;
+        self.bake.log_base(format!(
+            "base {image}@{channel} is version {}",
+            named.version.number
+        ));
         let title = format!("base {image}@{channel}");
         let layers = named.image.layers.iter();
         layers
@@ -422,7 +439,8 @@ impl SandboxBackend<'_> {
                 Some(below) => Some(self.load_layer(below, &title)?),
                 None => {
                     let token = self.attempt.lease.token;
-                    let found = self.bake.context.finder.find(0, &[key], token).await;
+                    let first = self.request.bake.own_chain().first;
+                    let found = self.bake.context.finder.find(first, &[key], token).await;
                     found.get(&key).cloned()
                 }
             };

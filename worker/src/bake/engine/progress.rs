@@ -10,6 +10,8 @@ use crate::runner::TaskAttempt;
 /// A base's stages in the log.
 pub(super) struct LogProgress {
     pub(super) attempt: TaskAttempt,
+    /// The base's number.
+    pub(super) step: u16,
     /// Notes repeat on every archive query, so each is logged only once.
     pub(super) noted: Mutex<BTreeSet<String>>,
 }
@@ -18,16 +20,17 @@ impl BootstrapProgress for LogProgress {
     fn event(&self, event: BootstrapEvent) {
         if let BootstrapEvent::Ended { stage, took } = event {
             let stage = format!("{stage:?}").to_lowercase();
-            self.attempt
-                .log
-                .engine(0, format!("base: {stage} took {:.2} s", took.as_secs_f64()));
+            self.attempt.log.engine(
+                self.step,
+                format!("base: {stage} took {:.2} s", took.as_secs_f64()),
+            );
         }
     }
 
     fn note(&self, text: &str) {
         let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
         if noted.insert(text.to_owned()) {
-            self.attempt.log.engine(0, text);
+            self.attempt.log.engine(self.step, text);
         }
     }
 }

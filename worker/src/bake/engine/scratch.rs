@@ -137,6 +137,7 @@ fn request(attempt: &TaskAttempt, arch: Arch) -> BakeRequest {
         no_cache: true,
         registry: Default::default(),
         limited: BTreeMap::new(),
+        stages: Default::default(),
         publish: PublishTargets::default(),
     }
 }

@@ -251,6 +251,7 @@ impl Ground {
                 no_cache: false,
                 registry: Default::default(),
                 limited: BTreeMap::new(),
+                stages: Default::default(),
                 publish: Default::default(),
             },
             _folder: folder,

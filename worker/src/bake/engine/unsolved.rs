@@ -46,7 +46,9 @@ impl SandboxBackend<'_> {
         files(&self.bake.tree).take(FILES_MAX).find_map(|path| {
             let text = self.engine.store.read_file(&self.bake.tree, path, FILE_MAX);
             let text = String::from_utf8(text.ok()?).ok()?;
-            let line = line_of(path, &text, &self.request.image, package)?;
+            let scope = self.request.bake.scope.as_ref();
+            let stage = scope.map(|scope| scope.name.as_str());
+            let line = line_of(path, &text, (&self.request.image, stage), package)?;
             Some(format!("{path}:{line}"))
         })
     }
@@ -87,15 +89,24 @@ fn files(tree: &SourceTree) -> impl Iterator<Item = &str> {
     paths.filter(|path| path.ends_with(".yaml") || path.ends_with(".yml"))
 }
 
-/// The line on which an image's pipeline lists a package for its base.
-fn line_of(path: &str, text: &str, image: &str, package: &str) -> Option<usize> {
+/// The line on which an image's pipeline lists a package for its base, or for that of a stage.
+fn line_of(
+    path: &str,
+    text: &str,
+    (image, stage): (&str, Option<&str>),
+    package: &str,
+) -> Option<usize> {
     if !text.contains(package) {
         return None;
     }
     let documents = yaml::parse(path, text).documents;
     documents.iter().find_map(|pipeline| {
         let published = pipeline.get("publish")?.get("image")?.scalar()?;
-        let YamlValue::List(packages) = &pipeline.get("bake")?.get("packages")?.value else {
+        let mut recipe = pipeline.get("bake")?;
+        if let Some(stage) = stage {
+            recipe = recipe.get("stages")?.get(stage)?;
+        }
+        let YamlValue::List(packages) = &recipe.get("packages")?.value else {
             return None;
         };
         let named = packages
@@ -112,8 +123,14 @@ mod tests {
     #[test]
     fn a_package_is_found_in_the_file_of_its_image() {
         let text = "name: a\nbake:\n  from: debian-12\n  packages:\n    - curl\n    - no-such\npublish: { image: web, channel: stable }\n";
-        assert_eq!(line_of("a.yaml", text, "web", "no-such"), Some(6));
-        assert_eq!(line_of("a.yaml", text, "api", "no-such"), None);
-        assert_eq!(line_of("a.yaml", text, "web", "such"), None);
+        assert_eq!(line_of("a.yaml", text, ("web", None), "no-such"), Some(6));
+        assert_eq!(line_of("a.yaml", text, ("api", None), "no-such"), None);
+        assert_eq!(line_of("a.yaml", text, ("web", None), "such"), None);
+        let staged = text.replace(
+            "publish",
+            "  stages: { build: { packages: [no-such] } }\npublish",
+        );
+        let build = ("web", Some("build"));
+        assert_eq!(line_of("a.yaml", &staged, build, "no-such"), Some(7));
     }
 }

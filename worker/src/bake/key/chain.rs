@@ -5,7 +5,6 @@ use oast_model::pipeline::{BaseImage, OsFamily, StepAction};
 use oast_model::task::NamedImage;
 
 use crate::bake::ActiveBake;
-use crate::bake::backend::BaseIdentity;
 use crate::bake::key::{self, StepEnvironment};
 use crate::bake::steps::ansible::PlaySources;
 use crate::bake::steps::script::conversion_input;
@@ -16,35 +15,34 @@ use crate::tree_path::normal_path;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl ActiveBake<'_> {
-    /// The keys of the base and of all steps. A settings step has its parent's.
-    pub(in crate::bake) fn layer_keys(
+    /// The key of a step on the key before it. A settings step has its parent's. The stages that the
+    /// step reads must be finished.
+    pub(in crate::bake) async fn layer_key(
         &self,
-        base: &BaseIdentity,
-    ) -> Result<Vec<Digest>, AttemptError> {
-        let (mut keys, mut key) = (vec![base.key], base.parent_key);
-        for (index, step) in self.request.bake.steps.iter().enumerate() {
-            if !step.action.is_setting() {
-                key = self.step_key(index, key, base.os)?;
-                if let Some(secrets) = self.secrets_key_input(index, base.os) {
-                    key = self.key_inputs.extend_key(key, "secret values", &secrets);
-                }
-                if step.always {
-                    let run = self.attempt.run.map(|run| run.to_string());
-                    let run = run.unwrap_or_else(|| self.attempt.task.to_string());
-                    key = key::each_time(self.key_scope(), key, &run);
-                }
-                for path in step.action.sources() {
-                    let files = self.tree.under(normal_path(path));
-                    self.key_inputs.files(key, files);
-                }
-                // A finished step keeps its key, whichever engine version built it on whichever day.
-                if let Some(layer) = self.request.done.get(index + 1) {
-                    key = layer.key;
-                }
-            }
-            keys.push(key);
+        index: usize,
+        parent: Digest,
+        os: OsFamily,
+    ) -> Result<Digest, AttemptError> {
+        let step = &self.request.bake.steps[index];
+        if step.action.is_setting() {
+            return Ok(parent);
         }
-        Ok(keys)
+        let mut key = self.step_key(index, parent, os)?;
+        if let Some(secrets) = self.secrets_key_input(index, os) {
+            key = self.key_inputs.extend_key(key, "secret values", &secrets);
+        }
+        if step.always {
+            let run = self.attempt.run.map(|run| run.to_string());
+            let run = run.unwrap_or_else(|| self.attempt.task.to_string());
+            key = key::each_time(self.key_scope(), key, &run);
+        }
+        for path in step.action.sources() {
+            let files = self.tree.under(normal_path(path));
+            self.key_inputs.files(key, files);
+        }
+        // A finished step keeps its key, whichever engine version built it on whichever day.
+        let finished = self.request.done.get(index + 1);
+        Ok(finished.map_or(key, |layer| layer.key))
     }
 
     fn step_key(&self, index: usize, parent: Digest, os: OsFamily) -> Result<Digest, AttemptError> {

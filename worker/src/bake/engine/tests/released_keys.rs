@@ -135,6 +135,7 @@ async fn keys(base: &str, steps: &str) -> String {
         no_cache: false,
         registry: Default::default(),
         limited: BTreeMap::from([("registry".parse().unwrap(), "main".to_owned())]),
+        stages: Default::default(),
         publish: Default::default(),
     };
     let clock: SharedClock = Arc::new(ManualClock::at(Timestamp::from_millis(1_790_000_000_000)));
