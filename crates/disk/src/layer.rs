@@ -19,6 +19,7 @@ pub mod index;
 mod key;
 pub mod manifest;
 mod pack;
+mod relocate;
 pub mod time;
 mod unpack;
 mod verify;
@@ -34,6 +35,7 @@ use serde::{Deserialize, Serialize};
 pub use index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
 pub use key::LayerKey;
 pub use pack::{PackError, PackOptions, pack};
+pub use relocate::relocate;
 pub use unpack::{LayerUnpackError, SkippedEntry, StagedLayer, host_value, unpack};
 pub use verify::{LayerDamage, verify};
 

@@ -120,6 +120,31 @@ pub struct ImageHealthCheck {
     pub retries: u32,
 }
 
+/// The number of a signal that is written as `SIGQUIT`, `quit`, `RTMIN+3` or `3`.
+pub fn signal_number(text: &str) -> Option<i32> {
+    /// Linux's signals from 1 on.
+    const NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM \
+        STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
+    const RTMIN: i32 = 34;
+    const RTMAX: i32 = 64;
+    let text = text.to_ascii_uppercase();
+    let name = text.strip_prefix("SIG").unwrap_or(&text);
+    let offset = |text: &str| match text {
+        "" => Some(0),
+        _ => text.parse::<i8>().ok().map(i32::from),
+    };
+    let number = if let Some(rest) = name.strip_prefix("RTMIN") {
+        RTMIN + offset(rest)?
+    } else if let Some(rest) = name.strip_prefix("RTMAX") {
+        RTMAX + offset(rest)?
+    } else {
+        let named = (1..).zip(NAMES.split(' ')).find(|(_, one)| *one == name);
+        let named = named.map(|(number, _)| number);
+        named.or_else(|| name.parse().ok())?
+    };
+    (1..=RTMAX).contains(&number).then_some(number)
+}
+
 /// Adds `.service` to a name without a unit type, as `systemctl` does.
 pub fn full_unit_name(unit: &str) -> String {
     const TYPES: [&str; 8] = [
@@ -155,6 +180,13 @@ pub fn shell(command: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_signal_is_a_name_or_a_number() {
+        let valid = ["SIGQUIT", "winch", "9", "SIGRTMIN+3", "RTMAX"];
+        assert_eq!(valid.map(signal_number), [3, 28, 9, 37, 64].map(Some));
+        assert_eq!(["", "0", "65", "SIGNAP"].map(signal_number), [None; 4]);
+    }
 
     #[test]
     fn the_main_container_is_that_of_web_or_of_the_first_selected_service() {

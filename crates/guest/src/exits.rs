@@ -9,6 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 use oast_guest_protocol::ProcessEnd;
+use oast_guest_protocol::app::signal_number;
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::{self, GroupCounters, UnitGroup};
@@ -19,9 +20,6 @@ use crate::{sys, systemd};
 const DIRECTORY: &str = "exits";
 /// While the daemon is down, no more records than this are kept.
 const MAX_RECORDS: usize = 256;
-/// Linux's signals 1 to 31, as systemd names them.
-const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM \
-    STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExitRecord {
@@ -104,15 +102,7 @@ fn paths(machine: &GuestMachine) -> Vec<PathBuf> {
 fn process_end(code: &str, status: &str) -> Option<ProcessEnd> {
     match code {
         "exited" => status.parse().ok().map(ProcessEnd::Code),
-        "killed" | "dumped" => {
-            let named = (1..)
-                .zip(SIGNALS.split(' '))
-                .find(|(_, name)| *name == status);
-            let number = named.map(|(number, _)| number);
-            number
-                .or_else(|| status.parse().ok())
-                .map(ProcessEnd::Signal)
-        }
+        "killed" | "dumped" => signal_number(status).map(ProcessEnd::Signal),
         _ => None,
     }
 }

@@ -6,16 +6,20 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use oast_artifacts::Digest;
-use oast_guest_protocol::app::{ImageApp, ImageCommand, ImageService, shell};
+use oast_guest_protocol::app::ImageApp;
 use oast_guest_protocol::layout::{DAEMON_PATH, GuestImageEntry, image_entries};
+use oast_model::container::ContainerConfig;
 use oast_model::pipeline::{AppSpec, Arch};
 
 use super::ActiveBake;
 use crate::check::quoted;
 use crate::runner::AttemptError;
+use description::{ContainerConfigs, describe};
 
+mod description;
 mod order;
 
+pub(super) use description::health_check;
 pub(super) use order::lower_app_layer;
 
 /// Lists the layer's files, so that an image that is built on this one can replace them.
@@ -75,7 +79,7 @@ pub struct AppLayer {
 
 impl AppLayer {
     /// The layer of an app with this daemon.
-    pub fn new(app: &AppSpec, daemon: GuestDaemon) -> AppLayer {
+    pub fn new(app: &ImageApp, daemon: GuestDaemon) -> AppLayer {
         let mut layer = AppLayer {
             files: Vec::new(),
             script: checks(app, daemon),
@@ -85,7 +89,7 @@ impl AppLayer {
             "[ ! -f {FILE_LIST} ] || while read -r old; do rm -f -- \"$old\"; done < {FILE_LIST}"
         );
         layer.install(DAEMON_PATH.to_owned(), "0755", Cow::Borrowed(daemon.bytes));
-        for entry in image_entries(&description(app)) {
+        for entry in image_entries(app) {
             match entry {
                 GuestImageEntry::File { path, content } => {
                     layer.install(path, "0644", Cow::Owned(content.into_bytes()));
@@ -126,12 +130,12 @@ impl AppLayer {
 }
 
 /// The part of the script that fails if the image cannot run the app.
-fn checks(app: &AppSpec, daemon: GuestDaemon) -> String {
+fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
     let mut script = PRELUDE.to_owned();
     let mut require = |test: String, problem: String| {
         let _ = writeln!(script, "{test} || fail {}", quoted(&problem));
     };
-    let (architecture, workdir) = (daemon.architecture, app.workdir());
+    let (architecture, workdir) = (daemon.architecture, &app.workdir);
     require(
         format!("[ \"$(uname -m)\" = {architecture} ]"),
         format!(
@@ -157,35 +161,6 @@ fn checks(app: &AppSpec, daemon: GuestDaemon) -> String {
     script
 }
 
-/// The app as the daemon reads it.
-fn description(app: &AppSpec) -> ImageApp {
-    let services = app.services.iter().map(|(name, service)| {
-        let stop_timeout = service.stop_timeout.duration().as_millis();
-        let service = ImageService {
-            argv: service.command.as_deref().map(shell).unwrap_or_default(),
-            unit: service.unit.clone(),
-            stop_timeout_ms: u64::try_from(stop_timeout).ok(),
-            standby: service.standby,
-            ..ImageService::default()
-        };
-        (name.clone(), service)
-    });
-    let commands = app.commands.iter().map(|(name, command)| {
-        let command = ImageCommand {
-            argv: shell(&command.command),
-            ..ImageCommand::default()
-        };
-        (name.clone(), command)
-    });
-    ImageApp {
-        user: app.user().to_owned(),
-        workdir: app.workdir().to_owned(),
-        services: services.collect(),
-        commands: commands.collect(),
-        ..ImageApp::default()
-    }
-}
-
 /// The daemon for an image of this architecture, or why there is none.
 fn daemon_for(daemon: Option<GuestDaemon>, arch: Arch) -> Result<GuestDaemon, AttemptError> {
     let daemon = daemon
@@ -208,7 +183,21 @@ impl ActiveBake<'_> {
     /// The layer of an app, with this worker's daemon.
     pub fn app_layer(&self, app: &AppSpec) -> Result<AppLayer, AttemptError> {
         let daemon = daemon_for(self.context.guest_daemon, self.request.bake.arch)?;
-        Ok(AppLayer::new(app, daemon))
+        let mut configs = ContainerConfigs::new();
+        for name in app.stages() {
+            configs.insert(name.as_str(), self.container_config(name)?);
+        }
+        let described = describe(app, &configs).map_err(AttemptError::failed)?;
+        Ok(AppLayer::new(&described, daemon))
+    }
+
+    /// The configuration of a stage that `app` names.
+    pub(super) fn container_config(&self, name: &str) -> Result<&ContainerConfig, AttemptError> {
+        self.stage_config(name).ok_or_else(|| {
+            AttemptError::failed(format!(
+                "`app` names the stage `{name}`, which the bake lacks"
+            ))
+        })
     }
 }
 
@@ -239,9 +228,13 @@ mod tests {
         }
     }
 
+    fn layer_of(app: &AppSpec, daemon: GuestDaemon) -> AppLayer {
+        AppLayer::new(&describe(app, &ContainerConfigs::new()).unwrap(), daemon)
+    }
+
     /// Runs the script with a directory in place of the image's root.
     fn install(root: &Path, app: &AppSpec) -> Result<(), String> {
-        let (layer, from) = (AppLayer::new(app, DAEMON), tempfile::tempdir().unwrap());
+        let (layer, from) = (layer_of(app, DAEMON), tempfile::tempdir().unwrap());
         for file in &layer.files {
             fs::write(from.path().join(&file.name), &file.content).unwrap();
         }
@@ -294,7 +287,7 @@ mod tests {
 
     #[test]
     fn the_key_follows_the_daemon_and_the_services_but_not_the_needs() {
-        let inputs = |app: &AppSpec, daemon| AppLayer::new(app, daemon).inputs();
+        let inputs = |app: &AppSpec, daemon| layer_of(app, daemon).inputs();
         let mut web = app("web", None);
         let first = inputs(&web, DAEMON);
         web.needs.push("DB_URL".to_owned());

@@ -32,6 +32,9 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use crate::locks::KeyedLocks;
+use relocated::Relocations;
+
+mod relocated;
 
 /// Changes on each boot of the machine.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -81,6 +84,7 @@ pub struct LayerCache {
     /// Entries are not pinned; the disk cache knows whether each still exists.
     known: Mutex<BTreeMap<Digest, UnpackedLayer>>,
     turns: KeyedLocks<Digest>,
+    relocations: Relocations,
 }
 
 fn at<'a>(doing: &'static str, path: &'a Utf8Path) -> impl FnOnce(io::Error) -> CacheError + 'a {
@@ -178,6 +182,7 @@ impl LayerCache {
             lru,
             known: Mutex::default(),
             turns: KeyedLocks::default(),
+            relocations: Relocations::default(),
         })
     }
 

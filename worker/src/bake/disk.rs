@@ -27,6 +27,7 @@ use oast_disk::image::{
 use oast_disk::incremental_hash::{self, ChainingValues};
 use oast_disk::layer::{BaseDisk, UnpackedLayer};
 use oast_disk::lru::{CacheEntryKind, CachePin, LruCache};
+use oast_guest_protocol::layout::CONTAINERS_DIR;
 use oast_model::bake::{ENGINE_VERSION, SbomDigests};
 use oast_model::pipeline::Arch;
 use oast_model::time::Timestamp;
@@ -170,21 +171,27 @@ impl DiskInputs {
         }
     }
 
-    /// Depends only on the base and the pipeline, so that all disks of a chain have the same size.
+    /// Depends only on the base, the pipeline and the rough size of its containers, so that all disks
+    /// of a chain have the same size.
     fn root_bytes(&self) -> u64 {
         if let Some(size) = self.size {
             // The requested disk size includes the boot partition and the partition tables.
             let boot = 66 * MIB;
             return size.saturating_sub(boot) / MIB * MIB;
         }
-        let base: u64 = self.layers.first().map_or(0, |layer| {
+        let bytes = |layer: &UnpackedLayer| -> u64 {
             let sizes = layer.index.entries().iter().map(|entry| match entry.node {
                 oast_disk::layer::LayerNode::File { size, .. } => size,
                 _ => 0,
             });
             sizes.sum()
-        });
-        ROOT_MIN.max((base * 2 + 1024 * MIB).next_multiple_of(256 * MIB))
+        };
+        let base = self.layers.first().map_or(0, bytes);
+        let is_moved = |layer: &&UnpackedLayer| layer.index.get(&CONTAINERS_DIR[1..]).is_some();
+        let containers: u64 = self.layers.iter().filter(is_moved).map(bytes).sum();
+        // Whole GiB, because a disk of another size must be built again.
+        let room = containers * 3 / 2 / (1024 * MIB) * (1024 * MIB);
+        ROOT_MIN.max((base * 2 + 1024 * MIB).next_multiple_of(256 * MIB)) + room
     }
 }
 

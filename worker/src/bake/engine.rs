@@ -39,6 +39,7 @@ use crate::tree_path::normal_path;
 use crate::vm::Hypervisor;
 use progress::LogProgress;
 
+mod containers;
 mod disk;
 mod distribution;
 mod install;
@@ -292,10 +293,11 @@ impl BakeBackend for SandboxBackend<'_> {
     }
 
     async fn finish_image(&mut self) -> Result<BakedImage, AttemptError> {
-        let disk = self.disk(&self.base_context).await?;
+        let containers = self.place_containers().await?;
+        let disk = self.disk(&self.base_context, &containers).await?;
         Ok(BakedImage {
             base: self.request.bake.from.to_string(),
-            containers: Default::default(),
+            containers: containers.baked,
             arch: self.request.bake.arch,
             layers: self.distinct().iter().map(|layer| layer.manifest).collect(),
             disk: disk.disk,

@@ -13,6 +13,7 @@ use oast_disk::layer::{BaseDisk, UnpackedLayer};
 use oast_model::pipeline::StepAction;
 use tracing::debug;
 
+use super::containers::PlacedContainers;
 use super::keep::StoredLayer;
 use super::{BaseContext, SandboxBackend};
 use crate::bake::app::lower_app_layer;
@@ -106,12 +107,16 @@ impl SandboxBackend<'_> {
     }
 
     /// Builds the disk of all layers.
-    pub(super) async fn disk(&self, context: &BaseContext) -> Result<BuiltDisk, AttemptError> {
+    pub(super) async fn disk(
+        &self,
+        context: &BaseContext,
+        containers: &PlacedContainers,
+    ) -> Result<BuiltDisk, AttemptError> {
         let mut chain = self.chain(context).await?;
-        let last_step = self.request.bake.steps.last();
-        if last_step.is_some_and(|step| matches!(step.action, StepAction::App(_))) {
+        if self.request.bake.app().is_some() {
             lower_app_layer(&mut chain, self.last_run());
         }
+        containers.add_to(&mut chain);
         let disks = self.engine.disks.clone();
         let log = self.attempt.log.clone();
         let last = self.bake.label_at(self.request.bake.steps.len()).number;
