@@ -447,7 +447,7 @@ fn check_containers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpe
             report_unknown_stage(reader, place, stage, &bake.stages);
         } else if bake.engine == BakeEngine::AzureVm {
             let message = "a container cannot be placed in an image of `engine: azure-vm`";
-            let hint = "remove `engine`; the default engine's images run on Azure too";
+            let hint = "write `engine: disk`, whose images run on Azure too";
             reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
         }
     }
