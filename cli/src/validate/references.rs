@@ -73,8 +73,21 @@ fn unknown_names(
             });
         }
     }
+    let spec = document.get("spec").unwrap_or(document);
+    if lacks_port(fleet, &publishers) {
+        problems.push(Diagnostic {
+            code: DiagnosticCode::MissingKey,
+            severity: DiagnosticSeverity::Error,
+            file: file.to_owned(),
+            place: spec.get("listen").unwrap_or(spec).place,
+            path: "spec.listen".to_owned(),
+            message: format!(
+                "a fleet with `listen` needs the key `serve`, because image `{image}` has no container that exposes a port"
+            ),
+            hint: Some("write the instances' port as `serve: { port: 80 }`".to_owned()),
+        });
+    }
     for name in unset_needs(fleet, &publishers) {
-        let spec = document.get("spec").unwrap_or(document);
         problems.push(Diagnostic {
             code: DiagnosticCode::MissingKey,
             severity: DiagnosticSeverity::Error,
@@ -86,6 +99,16 @@ fn unknown_names(
         });
     }
     problems
+}
+
+/// Whether the fleet leaves its port to a container, and no pipeline of its image runs one.
+fn lacks_port(fleet: &FleetSpec, publishers: &[&Pipeline]) -> bool {
+    let apps = publishers.iter().filter_map(|one| one.app.as_deref());
+    let mut services = apps.flat_map(|app| &app.services);
+    fleet.listen.is_some()
+        && fleet.serve.is_none()
+        && !publishers.is_empty()
+        && !services.any(|(name, service)| service.has_container_defaults(name))
 }
 
 /// The names that every pipeline of the fleet's image needs, and that the fleet does not set.
@@ -155,6 +178,13 @@ mod tests {
             "11 spec.jobs[0]",
         ];
         assert_eq!(problems("shop", keys), expected);
+        assert_eq!(problems("another", keys), Vec::<String>::new());
+    }
+
+    #[test]
+    fn listen_needs_serve_unless_a_container_may_expose_the_port() {
+        let keys = "listen: 127.0.0.1:8081\n  settings: { env: { DB: x } }";
+        assert_eq!(problems("shop", keys), ["9 spec.listen"]);
         assert_eq!(problems("another", keys), Vec::<String>::new());
     }
 

@@ -195,9 +195,10 @@ impl InstanceReplacement<'_, '_> {
             if status.release.is_none() || status.mode != self.wanted_mode() {
                 return Err(Interruption::Retry(None));
             }
-            let wait = match self.work.batch.fleet.probe() {
-                HealthProbe::Daemon => SETTLE,
-                HealthProbe::Http(_) | HealthProbe::Tcp(_) => Duration::ZERO,
+            let fleet = &self.work.batch.fleet;
+            let wait = match fleet.probe() {
+                HealthProbe::Daemon if !fleet.health.of_containers => SETTLE,
+                HealthProbe::Daemon | HealthProbe::Http(_) | HealthProbe::Tcp(_) => Duration::ZERO,
             };
             let settles_at = healthy_at.unwrap_or_else(|| clock.monotonic() + wait);
             healthy_at = status.healthy.then_some(settles_at);
