@@ -90,6 +90,8 @@ pub struct DebUnpacker<'a> {
 
 /// Size of one copy into a file.
 const COPY_BYTES: usize = 128 << 10;
+/// Added to the scheduling priority of the unpacking threads, which Linux keeps per thread.
+const BULK_NICENESS: i32 = 10;
 
 impl DebUnpacker<'_> {
     /// Unpacks all packages; the result is in the order of `sources`.
@@ -118,6 +120,8 @@ impl DebUnpacker<'_> {
         std::thread::scope(|scope| {
             for _ in 0..self.threads.clamp(1, sources.len().max(1)) {
                 scope.spawn(|| {
+                    // This fills every core for seconds. Other bakes' short steps come first.
+                    let _ = rustix::process::nice(BULK_NICENESS);
                     let mut folders = OpenFolders::default();
                     let mut buffer = vec![0; COPY_BYTES];
                     while let Some(position) = order.get(next.fetch_add(1, Ordering::Relaxed)) {

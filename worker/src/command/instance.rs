@@ -14,7 +14,7 @@ use crate::provider::{InstanceObservation, OperationTarget, ProvisioningPhase};
 use crate::runner::AttemptError;
 
 /// The time between two tries to reach a daemon that is starting.
-const DAEMON_PAUSE: Duration = Duration::from_millis(100);
+const DAEMON_PAUSE: Duration = Duration::from_millis(50);
 /// Time after which an attempt to delete a set ends. The next one repeats the deletion.
 const DELETE_MAX: Duration = Duration::from_secs(15 * 60);
 

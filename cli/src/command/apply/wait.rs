@@ -65,7 +65,7 @@ pub(super) async fn for_settings(
                 }
                 followed = id;
             }
-            let fleet = get_fleet(client, &answer.name).await?;
+            let fleet = crate::command::fleet::get(client, &answer.name).await?;
             // Settings that are queued behind another rollout still start if that one has failed.
             let exit = match progress(&fleet) {
                 _ if followed == answer.rollout && !followed.is_empty() => failure,
@@ -92,19 +92,6 @@ pub(super) async fn for_settings(
         }
     }
     Ok(worst)
-}
-
-async fn get_fleet(client: &FarmClient, name: &str) -> anyhow::Result<v1::Fleet> {
-    let fleet = client.call(|member| {
-        let fleet = name.to_owned();
-        async move {
-            member
-                .fleets()
-                .get_fleet(v1::GetFleetRequest { fleet })
-                .await
-        }
-    });
-    Ok(fleet.await?)
 }
 
 #[cfg(test)]

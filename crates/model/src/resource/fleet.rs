@@ -343,7 +343,8 @@ fn read_most(
     let most = reader.number(node, "the maximum number of instances", 1, INSTANCES_MAX)?;
     let least = count?;
     if least > most {
-        let message = format!("the maximum of {most} instances is below the `count` of {least}");
+        let message =
+            format!("the maximum number of instances, {most}, is below the `count` of {least}");
         let hint = "`count` is the minimum: lower it, or raise `maxCount`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }

@@ -24,9 +24,11 @@ use crate::guest::streams::is_same_machine;
 use crate::provider::{InstanceObservation, ProviderHealth, ProvisioningPhase};
 use crate::runner::AttemptError;
 
-/// The first pause between attempts to reach a daemon, which doubles up to [`RETRY_MAX`].
+/// The shortest and longest pause between attempts to reach a daemon.
 const RETRY_MIN: Duration = Duration::from_millis(25);
 const RETRY_MAX: Duration = Duration::from_millis(400);
+/// The pause is this fraction of the time waited so far, which limits what it adds to a boot.
+const RETRY_DIVISOR: u32 = 20;
 /// Refusals and wrong proofs before the attempt ends. The first may be due to a stale address.
 const REFUSALS_MAX: u32 = 10;
 /// How long services must be active if no port shows that they have finished starting.
@@ -101,7 +103,7 @@ impl InstanceReplacement<'_, '_> {
         let deadline = clock.monotonic() + limit;
         let left = || deadline.saturating_sub(clock.monotonic());
         let mut progress = WaitProgress::default();
-        let (mut pause, mut refusals) = (RETRY_MIN, 0);
+        let mut refusals = 0;
         while !left().is_zero() {
             let is_reachable = |seen: &InstanceObservation| seen.daemon.is_some();
             let Some(seen) = self.until_running(left(), is_reachable).await? else {
@@ -124,8 +126,9 @@ impl InstanceReplacement<'_, '_> {
                     progress.last = Some(Err(error));
                 }
             }
-            clock.sleep(pause).await;
-            pause = (pause * 2).min(RETRY_MAX);
+            let waited = limit.saturating_sub(left());
+            let pause = (waited / RETRY_DIVISOR).max(RETRY_MIN * (1 << refusals));
+            clock.sleep(pause.min(RETRY_MAX)).await;
         }
         Err(match progress.last {
             // An image that does not boot looks like this.
