@@ -202,8 +202,8 @@ shapes! {
     }
     AffectedFleet { fleet: String, instances: Vec<String>, back_to: String, other_team: String }
     ImageSharing { image: String, all: bool, teams: Vec<String> }
-    ImageUsage { image: String, fleets: Vec<FleetUsage> }
-    FleetUsage {
+    ImageUsage { image: String, fleets: Vec<ImageUser> }
+    ImageUser {
         fleet: String, team: String, version: String, state: String, instances: u32, observed: bool,
     }
     Expiry {

@@ -245,7 +245,7 @@ impl ApiService {
                 }
             }
             for (number, (state, instances)) in used {
-                fleets.push(v1::FleetUsage {
+                fleets.push(v1::ImageUser {
                     fleet: caller.name_of_fleet(fleet),
                     team: fleet.spec.team.to_string(),
                     version: format!("{name}:{number}"),

@@ -181,7 +181,7 @@ mod tests {
         };
         let none = render_usage(&usage, true);
         assert_eq!(none, "No fleet uses an old version of golden.\n");
-        usage.fleets.push(v1::FleetUsage {
+        usage.fleets.push(v1::ImageUser {
             fleet: "pay/web".to_owned(),
             team: "pay".to_owned(),
             version: "golden:1".to_owned(),

@@ -220,7 +220,7 @@ async fn the_owner_sees_the_fleets_on_an_old_base_and_nothing_else_of_their_team
             image: image.into(),
         };
         let usage = teams.member.images(token).get_image_usage(request).await;
-        let expected = v1::FleetUsage {
+        let expected = v1::ImageUser {
             fleet: fleet.into(),
             team: "payments".into(),
             version: format!("{image}:1"),
