@@ -4,12 +4,14 @@
 //! `kind:` is a resource, and any other is a pipeline. The diagnostics are the command's result, so
 //! they go to standard output in every format. The exit code is 1 if a file is unusable.
 
+mod dockerfiles;
 mod references;
 mod sarif;
 
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
+pub use dockerfiles::DirectoryFiles;
 use miette::{
     GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteError, MietteSpanContents,
     NamedSource, SourceCode, SourceSpan, SpanContents,
@@ -26,7 +28,7 @@ const BESIDE_MAX: usize = 100;
 /// The rendering width when the output is not a terminal.
 const WIDTH: usize = 100;
 
-/// Validate pipelines, resources and policies offline
+/// Validate pipelines, resources, policies and Dockerfiles offline
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Files to validate, or `-` for standard input
@@ -69,6 +71,7 @@ pub struct ValidationReport {
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let mut reports: Vec<ValidationReport> = args.files.iter().map(|file| check(file)).collect();
     references::check(&mut reports);
+    dockerfiles::check(&mut reports);
     show(&reports, args.output)
 }
 
@@ -179,6 +182,10 @@ pub fn read(path: &Path) -> std::io::Result<String> {
 
 fn validate_text(file: &str, text: &str) -> (&'static str, Vec<Diagnostic>) {
     let documents = yaml::parse(file, text).documents;
+    let is_ours = documents.iter().any(|one| one.get("apiVersion").is_some());
+    if !is_ours && dockerfiles::has_usual_name(file) {
+        return (dockerfiles::KIND, dockerfiles::check_alone(file, text));
+    }
     let mut kinds = documents.iter().filter_map(|document| document.get("kind"));
     let (kind, mut problems) = match kinds.next() {
         Some(kind) if kind.scalar() == Some("Policy") => {

@@ -3,6 +3,7 @@
 //! Later tasks need neither Git nor its credentials. An invalid pipeline file *fails* the run with
 //! all diagnostics. An unreachable remote is an infrastructure error and is retried.
 
+mod dockerfile;
 mod gap;
 mod gates;
 pub mod git;
@@ -28,6 +29,7 @@ use std::collections::BTreeMap;
 use crate::bake::steps::ansible::CONFIG_BYTES_MAX;
 use crate::probe::PrometheusServer;
 use crate::runner::{AttemptError, TaskAttempt};
+use dockerfile::CommitDockerfiles;
 use gap::TreeGap;
 use git::{GitFetcher, StoredCommit};
 
@@ -111,7 +113,10 @@ impl SourceExecutor {
         let gaps = self.gaps(attempt, &list, commit.as_ref()).await?;
         let (pipeline, ineffective) =
             self.pipeline(attempt, &request, &list, commit.as_ref(), &gaps)?;
-        let mut pipeline = self.template(attempt, pipeline, &list, &gaps).await?;
+        let pipeline = self.template(attempt, pipeline, &list, &gaps).await?;
+        let mut pipeline = self
+            .expand_dockerfiles(attempt, pipeline, &request.path, &list, &gaps)
+            .await?;
         // Check again, now with the template's steps and the paths that inputs name.
         self.check_gaps(&pipeline, &list, &gaps)?;
         self.inject(attempt, &mut pipeline)?;
@@ -220,6 +225,37 @@ impl SourceExecutor {
         let (pipeline, notes) = self.tasks.blocking("read-template", reading).await??;
         for note in notes {
             attempt.log.engine(0, note);
+        }
+        Ok(pipeline)
+    }
+
+    /// Replaces the stages that name a Dockerfile by the stages of that file.
+    async fn expand_dockerfiles(
+        &self,
+        attempt: &TaskAttempt,
+        mut pipeline: Pipeline,
+        pipeline_file: &str,
+        tree: &Arc<SourceTree>,
+        gaps: &[TreeGap],
+    ) -> Result<Pipeline, AttemptError> {
+        let stages = &pipeline.bake.stages;
+        if stages.iter().all(|stage| stage.dockerfile.is_none()) {
+            return Ok(pipeline);
+        }
+        let (store, tree) = (self.store.clone(), tree.clone());
+        let (gaps, pipeline_file) = (gaps.to_vec(), pipeline_file.to_owned());
+        let reading = move || {
+            let files = CommitDockerfiles {
+                store: &store,
+                tree: &tree,
+                gaps: &gaps,
+            };
+            let warnings = files.expand(&mut pipeline.bake, &pipeline_file);
+            warnings.map(|warnings| (pipeline, warnings))
+        };
+        let (pipeline, warnings) = self.tasks.blocking("read-dockerfiles", reading).await??;
+        for warning in warnings {
+            attempt.log.engine(0, warning);
         }
         Ok(pipeline)
     }

@@ -243,5 +243,7 @@ features! {
         DirectCommands = "direct-commands",
         /// A stage runs as a container, whose configuration gives a fleet its port and health check.
         ContainerServices = "container-services",
+        /// A stage is built from a Dockerfile.
+        Dockerfiles = "dockerfiles",
     }
 }

@@ -70,6 +70,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     // The tests use the daemon crate to detect the machine's capabilities.
     ("oast-packer", &["oast-daemon", "oast-model"]),
+    ("oast-dockerfile", &["oast-model"]),
     (
         "oast-coordinator",
         &[
@@ -88,6 +89,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-worker",
         &[
+            "oast-dockerfile",
             "oast-guest-protocol",
             "oast-http",
             "oast-server",
@@ -126,6 +128,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast",
         &[
+            "oast-dockerfile",
             "oast-guest-binary",
             "oast-outbox",
             "oast-http",

@@ -8,6 +8,7 @@ use oast_worker::source::pipeline_inputs;
 use super::tree::{self, WorkingTree};
 use crate::fail::CliError;
 use crate::output::note;
+use crate::validate::DirectoryFiles;
 
 /// Fails if the pipeline reads a submodule, an LFS pointer or an ignored path. Prints a note for
 /// submodules and pointers that it does not read.
@@ -24,9 +25,14 @@ pub(super) fn check(
         let file = tree.files.iter().find(|file| file.path == path)?;
         std::fs::read(&file.content).ok()
     });
+    // The farm reports the mistakes of Dockerfiles.
+    let dockerfiles = oast_dockerfile::expand(&pipeline.bake, "", &DirectoryFiles(folder));
     let reader = |path: &str| {
         let input = inputs.iter().find(|input| input.overlaps(path));
-        input.map(|input| input.reader.clone())
+        let reader = input.map(|input| input.reader.as_str());
+        reader
+            .or_else(|| dockerfiles.reader_of(path))
+            .map(str::to_owned)
     };
     for module in &tree.submodules {
         if let Some(reader) = reader(module) {

@@ -126,6 +126,8 @@ fn linux(action: &StepAction, state: &StepEnvironment) -> String {
         | StepAction::Workdir(_)
         | StepAction::User(_)
         | StepAction::Ansible(_) => {}
+        // Only stages have them, and no stage runs in the VM.
+        StepAction::Instruction(_) => {}
     }
     script
 }

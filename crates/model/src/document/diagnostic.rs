@@ -84,6 +84,8 @@ pub enum DiagnosticCode {
     PackerReference,
     #[serde(rename = "OAST-P0603")]
     PackerExpression,
+    #[serde(rename = "OAST-P0701")]
+    Dockerfile,
     /// A code from a newer version.
     #[serde(other, rename = "OAST-P0000")]
     Other,
@@ -91,7 +93,7 @@ pub enum DiagnosticCode {
 
 impl DiagnosticCode {
     /// Every code of this program, in order.
-    pub const ALL: [DiagnosticCode; 35] = [
+    pub const ALL: [DiagnosticCode; 36] = [
         DiagnosticCode::Syntax,
         DiagnosticCode::Tab,
         DiagnosticCode::DuplicateKey,
@@ -127,6 +129,7 @@ impl DiagnosticCode {
         DiagnosticCode::PackerRefused,
         DiagnosticCode::PackerReference,
         DiagnosticCode::PackerExpression,
+        DiagnosticCode::Dockerfile,
     ];
 
     /// The stable text.
@@ -167,6 +170,7 @@ impl DiagnosticCode {
             Self::PackerRefused => "OAST-P0601",
             Self::PackerReference => "OAST-P0602",
             Self::PackerExpression => "OAST-P0603",
+            Self::Dockerfile => "OAST-P0701",
             Self::Other => "OAST-P0000",
         }
     }

@@ -109,6 +109,9 @@ impl DiagnosticCode {
             Self::PackerExpression => {
                 "An expression of the Packer template cannot be evaluated before the bake. The message says which part is missing."
             }
+            Self::Dockerfile => {
+                "A Dockerfile has a mistake, uses a feature that Oast does not support, or does not fit the options of its stage. The message names the fix."
+            }
             Self::Other => "This code comes from a newer version. Use that version to explain it.",
         }
     }

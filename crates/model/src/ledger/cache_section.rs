@@ -24,7 +24,8 @@ use crate::bake::TrustScope;
 use crate::codec;
 use crate::digest::Digest;
 use crate::pipeline::{
-    BakeSpec, BaseImage, CopySource, FilePlace, StageName, StepAction, StepChain, StepEnvironment,
+    BakeSpec, BaseImage, CopySource, DockerInstruction, FilePlace, StageName, StepAction,
+    StepChain, StepEnvironment,
 };
 use crate::units::TimeSpan;
 
@@ -177,6 +178,10 @@ fn essence(action: &StepAction) -> StepAction {
     match &mut action {
         StepAction::Run(run) => (run.timeout, run.retries) = (TimeSpan::from_secs(0), 0),
         StepAction::Ansible(play) => play.timeout = TimeSpan::from_secs(0),
+        // Arguments and sources are in the key, where they count only if they have an effect.
+        StepAction::Instruction(instruction) => {
+            **instruction = DockerInstruction::new(&instruction.text, instruction.escape());
+        }
         // Keys identify the content of files and downloads, not their location.
         StepAction::Copy(copy) if !matches!(copy.source, CopySource::Image { .. }) => {
             copy.from.clear();
@@ -194,6 +199,8 @@ fn essence(action: &StepAction) -> StepAction {
 fn uses_team_data(action: &StepAction) -> bool {
     let own = match action {
         StepAction::Run(run) => run.uses_caches(),
+        // The ledger does not know the variables that earlier instructions give it.
+        StepAction::Instruction(_) => true,
         StepAction::Copy(copy) => matches!(copy.source, CopySource::Image { .. }),
         _ => false,
     };

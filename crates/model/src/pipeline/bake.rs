@@ -111,7 +111,11 @@ impl BakeSpec {
     pub fn images(&self) -> std::collections::BTreeSet<(&ImageName, &ChannelName)> {
         let copied = self.all_steps();
         let copied = copied.filter_map(|step| step.action.copied_image());
-        let bases = self.bases().filter_map(BaseImage::image);
+        let replacements = self.stages.iter().flat_map(BuildStage::dockerfile_bases);
+        let bases = self
+            .bases()
+            .chain(replacements)
+            .filter_map(BaseImage::image);
         bases.chain(copied).collect()
     }
 }

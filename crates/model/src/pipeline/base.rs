@@ -53,7 +53,7 @@ pub enum BaseImage {
     File(BaseFile),
     /// An Azure image.
     Azure(AzureImage),
-    /// The source of the Packer template. The source task replaces this variant.
+    /// The source of the Packer template, or the base of a Dockerfile. The source task replaces this variant.
     Template,
     /// An image in a container registry.
     #[since(Feature::RegistryImages)]

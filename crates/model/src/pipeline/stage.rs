@@ -27,6 +27,7 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     schema = "Stage",
     check = check_base_packages(from, packages),
     check = check_stage_base(from),
+    check = check_dockerfile_stage,
     check = check_stage_layers(from, steps),
     hint("base image", "the key is `from`"),
     hint("run copy workdir user", "it is a step: put it into `steps:` as `- run: ...`"),
@@ -39,8 +40,8 @@ pub struct BuildStage {
     #[since(Feature::BuildStages)]
     pub name: StageName,
     /// Base of the stage: a distribution release without kernel and init, `scratch`, another stage,
-    /// an image or a file.
-    #[key(BaseFormat)]
+    /// an image or a file. Required without `dockerfile`.
+    #[key(BaseFormat, required_if = !map.has("dockerfile"), default = BaseImage::Template)]
     #[since(Feature::BuildStages, unless = is_never_default)]
     pub from: BaseImage,
     /// Additional packages in a distribution base, as `name` or `name=version`.
@@ -58,6 +59,14 @@ pub struct BuildStage {
     #[key(ListOf(BakeStep::FORMAT).at_most(STEPS_MAX, "a stage has at most $MAX steps"))]
     #[since(Feature::BuildStages)]
     pub steps: Vec<BakeStep>,
+    /// Dockerfile that builds the stage, as a path or a map of options. The stage's own `env` and
+    /// `steps` apply after it.
+    ///
+    /// The source task expands the file and clears this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(read = read_dockerfile, print = print_dockerfile)]
+    #[since(Feature::Dockerfiles)]
+    pub dockerfile: Option<Box<DockerfileBuild>>,
 }
 
 const fn is_never_default(_: &BaseImage) -> bool {
@@ -73,13 +82,22 @@ impl BuildStage {
             packages: Vec::new(),
             env: BTreeMap::new(),
             steps: Vec::new(),
+            dockerfile: None,
         }
     }
 
     /// The stages that this one starts from or reads.
     pub fn needs(&self) -> BTreeSet<&StageName> {
         let read = self.steps.iter().flat_map(|step| step.action.stages());
-        self.from.stage().into_iter().chain(read).collect()
+        let bases = self.dockerfile_bases().chain([&self.from]);
+        bases.filter_map(BaseImage::stage).chain(read).collect()
+    }
+
+    /// The replacements for the images of a Dockerfile that is not yet expanded.
+    pub fn dockerfile_bases(&self) -> impl Iterator<Item = &BaseImage> {
+        self.dockerfile
+            .iter()
+            .flat_map(|build| build.bases.values())
     }
 }
 
@@ -275,16 +293,29 @@ pub(super) fn check_image_base(reader: &mut DocumentReader, node: &YamlNode, fro
 
 /// Rejects the bases that need a VM or a cloud.
 fn check_stage_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseImage) {
-    let key = match from {
-        BaseImage::Azure(_) => "azure",
-        BaseImage::File(file) if matches!(file.place, FilePlace::Packer(_)) => "packer",
-        BaseImage::File(file) if matches!(file.place, FilePlace::Installer(_)) => "installer",
-        _ => return,
+    let Some(key) = from.machine_key() else {
+        return;
     };
     let message = format!("a stage cannot start from `{key}`");
     let hint = "bake that base in a pipeline of its own, and write `from: { image: NAME, channel: CHANNEL }`";
     let place = node.place_of("from");
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
+}
+
+/// Rejects the keys that describe a base, which a Dockerfile names itself.
+fn check_dockerfile_stage(reader: &mut DocumentReader, node: &YamlNode, stage: &BuildStage) {
+    for key in ["from", "packages"] {
+        if stage.dockerfile.is_some() && node.get(key).is_some() {
+            let message = format!("`{key}` contradicts `dockerfile`, which names its own base");
+            let hint = "remove it; `dockerfile: { bases: { IMAGE: BASE } }` replaces an image";
+            reader.error_hint(
+                DiagnosticCode::Contradiction,
+                node.place_of(key),
+                message,
+                hint,
+            );
+        }
+    }
 }
 
 fn check_stage_layers(

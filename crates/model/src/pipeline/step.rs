@@ -20,7 +20,7 @@ pub use run::*;
 use serde::{Deserialize, Serialize};
 pub use systemd::*;
 
-use super::{AppSpec, StageName, is_default, rules};
+use super::{AppSpec, DockerInstruction, StageName, is_default, rules};
 use crate::document::YamlKey;
 use crate::format::*;
 use crate::names::SecretName;
@@ -30,6 +30,8 @@ const NAME_MAX: usize = 200;
 const VARIABLE_VALUE: ReadWith<TextRule, String> = ReadWith(TextRule::Any, DocumentReader::text);
 pub(super) const ENVIRONMENT: TableOf<ReadWith<TextRule, String>> =
     TableOf("`env`", VARIABLE_VALUE, check_variable);
+pub(super) const BUILD_ARGUMENTS: TableOf<ReadWith<TextRule, String>> =
+    TableOf("`args`", VARIABLE_VALUE, check_variable);
 pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     TableOf("`variables`", VARIABLE_VALUE, check_variable);
 
@@ -155,7 +157,7 @@ fn read_step_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
     Some(name)
 }
 
-fn read_line(_: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
+pub(super) fn read_line(_: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
     Some(u32::try_from(node.place.line).unwrap_or(u32::MAX))
 }
 
@@ -232,12 +234,20 @@ pub enum StepAction {
     #[key(skip)]
     #[since(Feature::AppServices)]
     App(Box<AppSpec>),
+    /// An instruction of a Dockerfile. The source task adds it, and the bake replaces it by another
+    /// action before any step runs.
+    #[key(skip)]
+    #[since(Feature::Dockerfiles)]
+    Instruction(Box<DockerInstruction>),
 }
 
 impl StepAction {
     /// Whether the action only configures later steps, and therefore has no layer.
-    pub const fn is_setting(&self) -> bool {
-        matches!(self, Self::Env(_) | Self::Workdir(_) | Self::User(_))
+    pub fn is_setting(&self) -> bool {
+        match self {
+            Self::Instruction(instruction) => !instruction.has_layer,
+            _ => matches!(self, Self::Env(_) | Self::Workdir(_) | Self::User(_)),
+        }
     }
 
     /// Returns the secrets that the step receives.
@@ -245,6 +255,7 @@ impl StepAction {
         match self {
             Self::Run(run) => &run.secrets,
             Self::Ansible(ansible) => &ansible.secrets,
+            Self::Instruction(instruction) => &instruction.secrets,
             _ => &[],
         }
     }
@@ -256,6 +267,7 @@ impl StepAction {
                 source: CopySource::Stage { stage },
                 ..
             }) => vec![stage],
+            Self::Instruction(instruction) => instruction.stages(),
             Self::Run(run) => {
                 let mounts = run.mounts().iter();
                 mounts.filter_map(|mount| mount.source()?.stage()).collect()
@@ -292,6 +304,7 @@ impl fmt::Display for StepAction {
                 run.command.trim().lines().next().unwrap_or_default()
             ),
             Self::Copy(copy) => copy.fmt(f),
+            Self::Instruction(instruction) => instruction.fmt(f),
             Self::Env(env) => {
                 let names: Vec<&str> = env.keys().map(String::as_str).collect();
                 write!(f, "env {}", names.join(" "))

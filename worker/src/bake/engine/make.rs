@@ -87,9 +87,12 @@ impl SandboxBackend<'_> {
                 )
                 .await
             }
-            StepAction::Env(_) | StepAction::Workdir(_) | StepAction::User(_) => Err(
-                AttemptError::errored(format!("{label} has nothing to make")),
-            ),
+            StepAction::Env(_)
+            | StepAction::Workdir(_)
+            | StepAction::User(_)
+            | StepAction::Instruction(_) => Err(AttemptError::errored(format!(
+                "{label} has nothing to make"
+            ))),
             StepAction::Packages(wanted) => {
                 self.install(&label, wanted, &below, &folder, context).await
             }

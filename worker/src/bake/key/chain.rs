@@ -68,6 +68,10 @@ impl ActiveBake<'_> {
                     .ok_or_else(|| self.missing_file_error(index, &copy.from))?
             }
             StepAction::Env(_) | StepAction::Workdir(_) | StepAction::User(_) => parent,
+            StepAction::Instruction(instruction) => {
+                let text = format!("the instruction `{instruction}` was not translated");
+                return Err(AttemptError::errored(text));
+            }
             StepAction::Packages(packages) => {
                 key::packages(scope, parent, packages, &self.freshness())
             }

@@ -22,7 +22,7 @@ const EXIT_CODE_MAX: u32 = 65_535;
 const NO_CACHES: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/tmp"];
 const CACHES: BoundedList<FixedText<String>> =
     ListOf(FixedText(read_cache)).at_most(16, "a step has at most $MAX caches");
-pub(super) const STEP_DURATION: DurationIn = DurationIn(
+pub(in crate::pipeline) const STEP_DURATION: DurationIn = DurationIn(
     "a step's timeout",
     ONE_SECOND,
     TimeSpan::from_secs(12 * 60 * 60),

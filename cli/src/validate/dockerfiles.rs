@@ -1,0 +1,201 @@
+//! Checks Dockerfiles: those that a pipeline's stages name, and those given as files.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use oast_dockerfile::{DOCKERFILE_BYTES_MAX, RepositoryFiles};
+use oast_model::document::{Diagnostic, DiagnosticSeverity};
+use oast_model::pipeline::{self, Pipeline};
+
+use super::ValidationReport;
+
+/// The kind of a Dockerfile's report.
+pub(super) const KIND: &str = "dockerfile";
+
+/// The files below the top of a repository.
+#[derive(Debug)]
+pub struct DirectoryFiles<'a>(pub &'a Path);
+
+impl RepositoryFiles for DirectoryFiles<'_> {
+    fn read(&self, path: &str) -> Result<Option<Vec<u8>>, String> {
+        let path = self.0.join(path);
+        if !path.is_file() {
+            return Ok(None);
+        }
+        let limit = u64::try_from(DOCKERFILE_BYTES_MAX + 1).unwrap_or(u64::MAX);
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+        read.map(|_| Some(bytes)).map_err(|err| err.to_string())
+    }
+
+    fn may_have(&self, path: &str) -> bool {
+        self.0.join(path).symlink_metadata().is_ok()
+    }
+}
+
+/// Whether a file has one of the usual names, such as `Dockerfile.dev` or `api.Dockerfile`.
+pub(super) fn has_usual_name(file: &str) -> bool {
+    let name = file.rsplit('/').next().unwrap_or(file).to_ascii_lowercase();
+    let is_other = [".yaml", ".yml", ".json"]
+        .iter()
+        .any(|end| name.ends_with(end));
+    !is_other
+        && name
+            .split('.')
+            .any(|part| matches!(part, "dockerfile" | "containerfile"))
+}
+
+/// The problems of a Dockerfile without a pipeline.
+pub(super) fn check_alone(file: &str, text: &str) -> Vec<Diagnostic> {
+    let errors = oast_dockerfile::check(file, text).into_iter();
+    errors
+        .map(|error| error.diagnostic(DiagnosticSeverity::Error, text))
+        .collect()
+}
+
+/// Adds the problems of the Dockerfiles that valid pipelines name, each to the report of its file.
+pub(super) fn check(reports: &mut Vec<ValidationReport>) {
+    for index in 0..reports.len() {
+        let file = reports[index].file.clone();
+        // Standard input belongs to no directory.
+        if reports[index].kind != "pipeline" || !Path::new(&file).is_file() {
+            continue;
+        }
+        let Some(pipeline) = with_default_inputs(&reports[index]) else {
+            continue;
+        };
+        let top = repository_top(Path::new(&file), &pipeline);
+        let expansion = oast_dockerfile::expand(&pipeline.bake, &file, &DirectoryFiles(&top));
+        let errors = expansion
+            .errors
+            .iter()
+            .map(|one| (one, DiagnosticSeverity::Error));
+        let warnings = expansion
+            .warnings
+            .iter()
+            .map(|one| (one, DiagnosticSeverity::Warning));
+        for (problem, severity) in errors.chain(warnings) {
+            let report = match problem.file == file {
+                true => &mut reports[index],
+                false => report_of(reports, &top.join(&problem.file)),
+            };
+            let diagnostic = Diagnostic {
+                file: report.file.clone(),
+                ..problem.diagnostic(severity, &report.text)
+            };
+            if !report.problems.contains(&diagnostic) {
+                report.problems.push(diagnostic);
+            }
+        }
+    }
+}
+
+/// The pipeline of a run without inputs. A required input could change any option of a Dockerfile.
+fn with_default_inputs(report: &ValidationReport) -> Option<Pipeline> {
+    let pipeline = pipeline::parse(&report.file, &report.text).value?;
+    pipeline::resolve(&pipeline, &BTreeMap::new()).ok()
+}
+
+/// The nearest directory above a pipeline file that has its first Dockerfile, within the repository.
+fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
+    let beside = file.parent().unwrap_or(file).to_owned();
+    let mut stages = pipeline.bake.stages.iter();
+    let Some(build) = stages.find_map(|stage| stage.dockerfile.as_ref()) else {
+        return beside;
+    };
+    let Ok(real) = file.canonicalize() else {
+        return beside;
+    };
+    let mut top = beside.clone();
+    for directory in real.ancestors().skip(1) {
+        if directory.join(&build.path).is_file() {
+            return top;
+        }
+        if directory.join(".git").exists() {
+            break;
+        }
+        if top.file_name().is_some() {
+            top.pop();
+        } else {
+            top.push("..");
+        }
+    }
+    beside
+}
+
+/// The report of a file, which is added if there is none.
+fn report_of<'a>(reports: &'a mut Vec<ValidationReport>, path: &Path) -> &'a mut ValidationReport {
+    let file = path.display().to_string();
+    let known = reports.iter().position(|report| report.file == file);
+    let index = known.unwrap_or(reports.len());
+    if known.is_none() {
+        reports.push(ValidationReport {
+            file,
+            text: super::read(path).unwrap_or_default(),
+            kind: KIND,
+            problems: Vec::new(),
+        });
+    }
+    &mut reports[index]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    /// The places of the problems of one file in a repository with these two.
+    fn problems(file: &str, options: &str, dockerfile: &str) -> Vec<String> {
+        let folder = tempfile::tempdir().expect("a folder");
+        let pipeline = format!(
+            "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
+             stages: {{ web: {{ dockerfile: {options} }} }}\npublish: {{ image: web, channel: stable }}\n"
+        );
+        fs::create_dir(folder.path().join(".git")).expect("mkdir");
+        fs::create_dir(folder.path().join("deploy")).expect("mkdir");
+        fs::write(folder.path().join("deploy/oast.yaml"), pipeline).expect("write");
+        fs::write(folder.path().join("Dockerfile"), dockerfile).expect("write");
+        let mut reports = vec![super::super::check(&folder.path().join(file))];
+        check(&mut reports);
+        let top = format!("{}/", folder.path().display());
+        let all = reports.iter().flat_map(|report| &report.problems);
+        all.map(|one| {
+            format!(
+                "{}:{} {}",
+                one.file.replace(&top, ""),
+                one.place.line,
+                one.severity.as_str()
+            )
+        })
+        .collect()
+    }
+
+    #[test]
+    fn a_pipeline_is_checked_with_its_dockerfile_and_context() {
+        let file = "FROM node\nCOPY deploy /\nCOPY none /\n";
+        assert_eq!(
+            problems("deploy/oast.yaml", "Dockerfile", file),
+            ["Dockerfile:3 error"]
+        );
+        assert_eq!(
+            problems("deploy/oast.yaml", "none", file),
+            ["deploy/oast.yaml:6 error"]
+        );
+        let unused = problems("deploy/oast.yaml", "{ args: { A: b } }", "FROM node\n");
+        assert_eq!(unused, ["deploy/oast.yaml:6 warning"]);
+    }
+
+    #[test]
+    fn a_dockerfile_is_recognized_by_its_name() {
+        let file = "FROM node\nCOPY none /\nRUN --mount=type=ssh make\n";
+        assert_eq!(
+            problems("Dockerfile", "Dockerfile", file),
+            ["Dockerfile:3 error"]
+        );
+        assert!(has_usual_name("a/api.Dockerfile") && has_usual_name("Containerfile.dev"));
+        assert!(!has_usual_name("dockerfile/oast.yaml") && !has_usual_name("dockerfile.yaml"));
+    }
+}

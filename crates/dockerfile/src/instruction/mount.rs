@@ -1,0 +1,124 @@
+//! The value of `RUN --mount`.
+
+use std::collections::BTreeMap;
+
+use oast_model::document::reader::shorten;
+
+use super::flags::parse_boolean;
+use crate::error::{InstructionResult, refuse, suggest};
+
+/// Every type of mount, with its options besides `type`, `target`, `ro` and `rw`.
+const KINDS: [(&str, MountKind, &str); 5] = [
+    ("bind", MountKind::Bind, "from source"),
+    (
+        "cache",
+        MountKind::Cache,
+        "from gid id mode sharing source uid",
+    ),
+    (
+        "secret",
+        MountKind::Secret,
+        "env gid id mode required source uid",
+    ),
+    ("ssh", MountKind::Ssh, "gid id mode required uid"),
+    ("tmpfs", MountKind::Tmpfs, "size"),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MountKind {
+    Bind,
+    Cache,
+    Secret,
+    Ssh,
+    Tmpfs,
+}
+
+/// One mount, with its options under their usual names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MountOptions {
+    pub kind: MountKind,
+    options: BTreeMap<String, String>,
+}
+
+impl MountOptions {
+    pub(super) fn parse(text: &str) -> InstructionResult<MountOptions> {
+        let mut options = BTreeMap::new();
+        for field in fields(text) {
+            let (written, value) = match field.split_once('=') {
+                Some((name, value)) => (name, Some(value)),
+                None => (field.as_str(), None),
+            };
+            let lowercase = written.to_ascii_lowercase();
+            let name = match lowercase.as_str() {
+                "src" => "source",
+                "dst" | "destination" => "target",
+                "readonly" => "ro",
+                "readwrite" => "rw",
+                other => other,
+            };
+            let is_switch = matches!(name, "ro" | "rw" | "required");
+            let Some(value) = value.or_else(|| is_switch.then_some("true")) else {
+                let message = format!("the mount option `{}` has no value", shorten(written));
+                return refuse(message, "write `NAME=value`, with commas between options");
+            };
+            options.insert(name.to_owned(), value.to_owned());
+        }
+        let written = options.remove("type");
+        let written = written.as_deref().unwrap_or("bind");
+        let mut kinds = KINDS.into_iter();
+        let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(written))
+        else {
+            let message = format!("`{}` is not a type of mount", shorten(written));
+            return refuse(message, suggest(written, &KINDS.map(|(name, ..)| name)));
+        };
+        let known: Vec<&str> = own.split(' ').chain(["target", "ro", "rw"]).collect();
+        if let Some(name) = options.keys().find(|name| !known.contains(&name.as_str())) {
+            let message = format!("a {written} mount has no option `{}`", shorten(name));
+            return refuse(message, suggest(name, &known));
+        }
+        Ok(MountOptions { kind, options })
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(String::as_str)
+    }
+
+    /// The `from` and the `source` of a bind mount; both are empty by default.
+    pub(super) fn input(&self) -> (&str, &str) {
+        let option = |name: &str| self.get(name).unwrap_or_default();
+        (option("from"), option("source"))
+    }
+
+    /// The id of a secret mount. Secrets are granted before the bake, so it has no variables.
+    pub(crate) fn secret_id(&self) -> InstructionResult<&str> {
+        let file_name = || self.get("target")?.rsplit('/').next();
+        let id = self.get("id").or_else(|| self.get("source"));
+        match id.or_else(file_name) {
+            Some(id) if id.contains('$') => refuse(
+                format!("the secret's id `{}` has a variable", shorten(id)),
+                "write a fixed id, and choose the secret in `dockerfile.secrets`",
+            ),
+            Some(id) if !id.is_empty() => Ok(id),
+            _ => refuse("the secret mount has no id", "add `id=NAME`"),
+        }
+    }
+
+    /// Whether a missing secret is an error.
+    pub(crate) fn is_required(&self) -> InstructionResult<bool> {
+        parse_boolean("required", self.get("required").unwrap_or("false"))
+    }
+}
+
+/// Splits at the commas outside double quotes.
+fn fields(text: &str) -> Vec<String> {
+    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    for next in text.chars() {
+        match next {
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => fields.push(std::mem::take(&mut field)),
+            _ => field.push(next),
+        }
+    }
+    fields.push(field);
+    fields
+}

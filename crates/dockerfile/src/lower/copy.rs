@@ -1,0 +1,180 @@
+//! `COPY`, `ADD` and `WORKDIR`.
+
+use oast_model::document::reader::shorten;
+use oast_model::pipeline::rules::TextRule;
+use oast_model::pipeline::{CopyFiles, CopySource, DockerCopy, DockerInstruction, DockerSource};
+
+use super::{StageState, origin, parse_mode};
+use crate::error::{InstructionResult, refuse};
+use crate::instruction::{CopyInstruction, is_remote};
+use crate::path::{absolute, clean};
+use crate::pattern::{PathPatterns, check_pattern};
+use crate::variables::VariableScope;
+
+/// The longest path that Linux accepts.
+const PATH_BYTES_MAX: usize = 4096;
+
+impl StageState {
+    /// A copy of nothing, which creates the directory for the current user.
+    pub(super) fn lower_workdir(
+        &mut self,
+        written: &str,
+        stored: &DockerInstruction,
+    ) -> InstructionResult<CopyFiles> {
+        let path = bounded(absolute(self.workdir(), &self.scope(stored).word(written)?))?;
+        self.config.workdir = Some(path.clone());
+        Ok(CopyFiles {
+            owner: self.config.user.clone(),
+            docker: Some(Box::default()),
+            ..CopyFiles::new("nothing", path)
+        })
+    }
+
+    pub(super) fn lower_copy(
+        &self,
+        copy: &CopyInstruction,
+        stored: &DockerInstruction,
+    ) -> InstructionResult<CopyFiles> {
+        let (scope, flags) = (self.scope(stored), &copy.flags);
+        if let Some(remote) = copy.paths.iter().find(|path| is_remote(path)) {
+            check_remote(copy, remote)?;
+        }
+        let option = |name: &str| -> InstructionResult<Option<String>> {
+            let value = flags.get(name).map(|value| scope.word(value)).transpose()?;
+            Ok(value.filter(|value| !value.is_empty()))
+        };
+        let mut docker = DockerCopy {
+            exclude: flags.all("exclude").map(str::to_owned).collect(),
+            parents: flags.switch("parents").unwrap_or(false),
+            unpack: flags.switch("unpack").unwrap_or(copy.is_add),
+            ..DockerCopy::default()
+        };
+        if let Err(why) = PathPatterns::new(&docker.exclude) {
+            return refuse(format!("--exclude: {why}"), "correct the pattern");
+        }
+        let mut files = CopyFiles {
+            mode: option("chmod")?.as_deref().map(parse_mode).transpose()?,
+            owner: option("chown")?,
+            ..CopyFiles::new("", self.destination(&scope.word(&copy.destination)?)?)
+        };
+        let paths = copy.paths.iter().map(|path| bounded(scope.word(path)?));
+        let paths = paths.collect::<InstructionResult<Vec<String>>>()?;
+        if let Some(url) = paths.iter().find(|path| is_remote(path)) {
+            check_remote(copy, url)?;
+            files.source = download(url, &option("checksum")?.unwrap_or_default())?;
+            files.from.clone_from(url);
+            docker.unpack = flags.switch("unpack").unwrap_or(false);
+            docker.sources.push(DockerSource::Path(url.clone()));
+        } else if flags.get("checksum").is_some() || flags.get("keep-git-dir").is_some() {
+            let message = "`--checksum` and `--keep-git-dir` are not for files of the context";
+            return refuse(message, "remove the flag");
+        } else {
+            if !paths.is_empty() {
+                (files.source, docker.context) =
+                    origin(stored, flags.get("from").unwrap_or_default())?;
+            }
+            files.from = paths.join(" ");
+            docker.sources = sources(copy, &paths, scope)?;
+        }
+        files.docker = Some(Box::new(docker));
+        Ok(files)
+    }
+
+    /// The absolute destination, with a final slash if it must be a directory.
+    fn destination(&self, written: &str) -> InstructionResult<String> {
+        let mut path = absolute(self.workdir(), written);
+        let last = written.rsplit('/').next().unwrap_or_default();
+        if matches!(last, "" | "." | "..") && !path.ends_with('/') {
+            path.push('/');
+        }
+        bounded(path)
+    }
+}
+
+fn bounded(path: String) -> InstructionResult<String> {
+    if path.len() > PATH_BYTES_MAX {
+        let message = format!("the path `{}` is too long", shorten(&path));
+        return refuse(message, format!("keep it below {PATH_BYTES_MAX} bytes"));
+    }
+    Ok(path)
+}
+
+fn sources(
+    copy: &CopyInstruction,
+    paths: &[String],
+    scope: VariableScope<'_>,
+) -> InstructionResult<Vec<DockerSource>> {
+    let keeps_parents = copy.flags.switch("parents").unwrap_or(false);
+    let mut sources = Vec::new();
+    for path in paths {
+        if let Err(why) = check_pattern(path) {
+            let hint = "write `[[]` for a literal `[`, and `/` between directories";
+            return refuse(format!("`{}` {why}", shorten(path)), hint);
+        }
+        sources.push(DockerSource::Path(match path.split_once("/./") {
+            Some((dropped, kept)) if keeps_parents && !clean(dropped).is_empty() => {
+                format!("{}/./{}", clean(dropped), clean(kept))
+            }
+            _ => clean(path),
+        }));
+    }
+    for (marker, content) in &copy.heredocs {
+        if marker.name.contains('/') || matches!(marker.name.as_str(), "." | "..") {
+            let message = format!(
+                "the heredoc's name `{}` is not a file name",
+                shorten(&marker.name)
+            );
+            return refuse(message, "use a name such as EOF");
+        }
+        let content = marker.stripped(content);
+        sources.push(DockerSource::Inline {
+            name: marker.name.clone(),
+            content: match marker.is_quoted {
+                true => content,
+                false => scope.heredoc(&content)?,
+            },
+        });
+    }
+    Ok(sources)
+}
+
+/// Accepts only one download with a checksum: a layer's key must be known before the download.
+fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
+    let repository = source.split(['#', '?']).next().unwrap_or(source);
+    let shown = shorten(source);
+    if !copy.is_add {
+        return refuse(format!("COPY cannot download {shown}"), "use ADD");
+    }
+    if !source.starts_with("http") || repository.ends_with(".git") {
+        let message = format!("ADD of the Git repository {shown} is not supported");
+        return refuse(message, "clone it with `RUN git clone`");
+    }
+    if copy.flags.get("checksum").is_none() {
+        let hint = "add `--checksum=sha256:DIGEST`, or download it with `RUN curl`";
+        return refuse(format!("ADD of {shown} needs a checksum"), hint);
+    }
+    if copy.paths.len() + copy.heredocs.len() > 1 {
+        return refuse(
+            "`--checksum` is for one source",
+            "give each URL its own ADD",
+        );
+    }
+    Ok(())
+}
+
+fn download(url: &str, checksum: &str) -> InstructionResult<CopySource> {
+    if let Err(why) = TextRule::Web.validate(url) {
+        return refuse(format!("`{}` {why}", shorten(url)), "correct the URL");
+    }
+    match checksum.strip_prefix("sha256:") {
+        Some(digits) if digits.len() == 64 && digits.bytes().all(|b| b.is_ascii_hexdigit()) => {
+            Ok(CopySource::Url {
+                sha256: digits.to_ascii_lowercase(),
+            })
+        }
+        _ => refuse(
+            format!("`{}` is not a SHA-256 checksum", shorten(checksum)),
+            "write `sha256:` and the 64 digits that sha256sum prints",
+        ),
+    }
+}

@@ -1,0 +1,201 @@
+//! Every mistake and unsupported feature has a line, a cause and a fix.
+
+use super::{MULTI_STAGE, base_config, expanded};
+use crate::{DockerfileError, check, fuzz, lower};
+
+/// One instruction, and a part of its error.
+const INSTRUCTIONS: [(&str, &str); 44] = [
+    ("COYP a.txt /", "did you mean `COPY`?"),
+    ("RUN", "RUN has no arguments"),
+    ("RUN []", "RUN has no command"),
+    ("RUN [\"a\", 1]", "other than strings"),
+    ("RUN <<EOF", "has no end"),
+    ("RUN --mounts=a b", "did you mean `mount`?"),
+    ("RUN --network=bridge a", "not a network"),
+    ("RUN --security=insecure a", "always run in a sandbox"),
+    ("RUN --device=gpu a", "`--device` is not supported"),
+    ("RUN --mount=type=ssh a", "--mount=type=secret"),
+    ("RUN --mount=type=volume,target=/a a", "not a type of mount"),
+    ("RUN --mount=type=cache a", "no target"),
+    (
+        "RUN --mount=type=cache,target=/a,from=b a",
+        "`from` or `source`",
+    ),
+    (
+        "RUN --mount=type=cache,target=/a,uid=app a",
+        "not a numeric id",
+    ),
+    (
+        "RUN --mount=type=cache,target=/a,sharing=lock a",
+        "`locked`",
+    ),
+    ("RUN --mount=type=tmpfs,target=/a,size=big a", "not a size"),
+    ("RUN --mount=target=/a,uid=1 a", "no option `uid`"),
+    ("RUN --mount=target=/a,source=none a", "not in the context"),
+    (
+        "RUN --mount=type=secret,id=t,required a",
+        "{ t: TEAM_SECRET }",
+    ),
+    ("RUN --mount=type=secret,id=$T a", "has a variable"),
+    ("COPY a.txt", "a source and a destination"),
+    ("COPY none /", "there is no none"),
+    ("COPY docs/index.md /", "excluded by .dockerignore"),
+    ("COPY a[ /", "has a `[`"),
+    ("COPY --chown a.txt /", "`--chown` has no value"),
+    ("COPY --chmod=u+x a.txt /", "not an octal mode"),
+    ("COPY --link --link a.txt /", "repeated"),
+    ("COPY --from=0 /a /", "not an earlier stage"),
+    ("COPY --from=$S /a /", "cannot have a variable"),
+    ("COPY https://example.com/a /", "use ADD"),
+    ("ADD https://example.com/$V /", "needs a checksum"),
+    ("ADD --checksum=md5:00 https://example.com/a /", "SHA-256"),
+    ("ADD https://example.com/a.git#main /", "git clone"),
+    ("ENV A", "takes `NAME=value`"),
+    ("ENV A=\"b", "lacks a closing"),
+    ("EXPOSE http", "not a port"),
+    ("STOPSIGNAL SIGNOPE", "not a signal"),
+    ("SHELL bash", "JSON list"),
+    ("USER app # owner", "not a user"),
+    ("HEALTHCHECK --interval=5 CMD a", "not a duration"),
+    ("ONBUILD FROM a", "cannot run FROM"),
+    ("FROM node AS 1st", "not a stage name"),
+    ("FROM node:$UNSET", "dockerfile.args"),
+    ("FROM --platform=linux/s390x node", "linux/amd64"),
+];
+
+fn texts(errors: &[DockerfileError]) -> Vec<String> {
+    errors.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn an_instruction_is_refused_with_its_line_before_the_bake() {
+    for (instruction, expected) in INSTRUCTIONS {
+        let file = format!("FROM node\n\n{instruction}\n");
+        let files = [("Dockerfile", file.as_str()), (".dockerignore", "docs\n")];
+        let errors = texts(&expanded("dockerfile: Dockerfile", &files).1.errors);
+        let is_expected =
+            |error: &String| error.starts_with("Dockerfile:3: ") && error.contains(expected);
+        assert!(
+            errors.len() == 1 && is_expected(&errors[0]),
+            "{instruction}: {errors:?}"
+        );
+    }
+}
+
+#[test]
+fn a_file_that_does_not_fit_its_options_is_refused() {
+    for (options, file, expected) in [
+        (
+            "path: none",
+            "",
+            "oast.yaml:8: the repository has no file none",
+        ),
+        (
+            "context: none",
+            "FROM a",
+            "oast.yaml:8: the repository has no directory",
+        ),
+        ("target: bild", "FROM a AS build", "did you mean `build`?"),
+        (
+            "context: api",
+            "FROM a\nCOPY a.txt /",
+            "set `dockerfile.context` to `.`",
+        ),
+        ("contexts: { a: api }", "FROM a", "FROM scratch"),
+        ("", "# only a comment", "Dockerfile:1: the file has no FROM"),
+        ("", "RUN a\nFROM a", "Dockerfile:1: only ARG"),
+        ("", "FROM a AS b\nFROM a AS B", "Dockerfile:2: two stages"),
+        (
+            "",
+            "# syntax=example.com/other\nFROM a",
+            "Dockerfile:1: the frontend",
+        ),
+        (
+            "context: docs",
+            "FROM a",
+            "docs/.dockerignore:2: `[` has a `[`",
+        ),
+    ] {
+        let files = [("Dockerfile", file), ("docs/.dockerignore", "a\n[\n")];
+        let errors = texts(
+            &expanded(&format!("dockerfile: {{ {options} }}"), &files)
+                .1
+                .errors,
+        );
+        assert!(
+            errors.len() == 1 && errors[0].contains(expected),
+            "{errors:?}"
+        );
+    }
+}
+
+#[test]
+fn options_without_an_effect_are_warnings() {
+    let keys = "dockerfile: { args: { VERSON: 1 }, secrets: { a: b }, bases: { c: scratch }, contexts: { d: api } }";
+    let file = "FROM node\nARG VERSION\nRUN --mount=type=secret,id=optional a\n";
+    let warnings = texts(&expanded(keys, &[("Dockerfile", file)]).1.warnings);
+    let expected = [
+        "`optional` is not given",
+        "`VERSION`?",
+        "`secrets`",
+        "`contexts`",
+        "`bases`",
+    ];
+    assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+    for (warning, part) in warnings.iter().zip(expected) {
+        assert!(warning.contains(part), "{warning}");
+    }
+}
+
+#[test]
+fn what_depends_on_the_base_is_refused_when_the_bake_starts() {
+    let doubling = format!("FROM node\nENV A=a\n{}", "ENV A=$A$A\n".repeat(64));
+    for (file, expected) in [
+        (
+            "FROM legacy\n",
+            "Dockerfile:1: the base registry legacy has ONBUILD",
+        ),
+        (
+            "FROM node\nEXPOSE $HOME\n",
+            "Dockerfile:2: `/root` is not a port",
+        ),
+        (
+            "FROM node\nRUN --mount=target=. a\n",
+            "Dockerfile:2: a mount cannot replace the root",
+        ),
+        (doubling.as_str(), "expands to more than"),
+    ] {
+        let (mut bake, expansion) = expanded("dockerfile: Dockerfile", &[("Dockerfile", file)]);
+        assert_eq!(expansion.errors, []);
+        let error = lower(&mut bake, &base_config).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn a_lone_file_is_checked_without_its_context_and_secrets() {
+    let file =
+        "FROM node\nCOPY none /\nRUN --mount=type=secret,id=t,required a\nEXPOSE x\nEXPOSE y\n";
+    let errors = check("api/Containerfile", file);
+    let places: Vec<String> = errors
+        .iter()
+        .map(|one| format!("{}:{}", one.file, one.line))
+        .collect();
+    assert_eq!(places, ["api/Containerfile:4", "api/Containerfile:5"]);
+}
+
+#[test]
+fn damaged_files_never_cause_a_panic() {
+    let samples = INSTRUCTIONS.map(|(instruction, _)| format!("FROM a\n{instruction}\n"));
+    let patterns =
+        "FROM a\nENV A=aéb B=${A%é*}${A/é/x}\nCOPY <<-E /é\n\t$B\n\tE\n\0**/[é-ü]?\n!a".to_owned();
+    for sample in samples.iter().chain([&MULTI_STAGE.to_owned(), &patterns]) {
+        for (offset, _) in sample.char_indices() {
+            let (before, after) = sample.split_at(offset);
+            fuzz(before.as_bytes());
+            for inserted in ["é", "\\", "\"", "${", "\n", "<<"] {
+                fuzz(format!("{before}{inserted}{after}").as_bytes());
+            }
+        }
+    }
+}
