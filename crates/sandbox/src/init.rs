@@ -199,9 +199,11 @@ fn prepare_process(spec: &SandboxSpec, init: BorrowedFd<'_>) -> Result<(), Sysca
         wire::send(init, &FromInside::Watch, &[listener.as_fd()]).named("send to init")?;
     }
     capability::drop_for(InitMode::Ours)?;
-    if (spec.uid, spec.gid) != (0, 0) {
+    if (spec.uid, spec.gid) != (0, 0) || !spec.groups.is_empty() {
         let (uid, gid) = (Uid::from_raw(spec.uid), Gid::from_raw(spec.gid));
-        rustix::thread::set_thread_groups(&[gid]).named("setgroups")?;
+        let mut groups = vec![gid];
+        groups.extend(spec.groups.iter().map(|group| Gid::from_raw(*group)));
+        rustix::thread::set_thread_groups(&groups).named("setgroups")?;
         rustix::thread::set_thread_res_gid(gid, gid, gid).named("setresgid")?;
         rustix::thread::set_thread_res_uid(uid, uid, uid).named("setresuid")?;
     }

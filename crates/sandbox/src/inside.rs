@@ -8,9 +8,10 @@
 //! symbolic link in the image can never lead outside it.
 
 use std::fs;
+use std::io::Write;
 use std::net::TcpListener;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Gid, Mode, OFlags, Uid};
@@ -26,7 +27,7 @@ use super::loopback;
 use super::message::{FromInside, ToInside};
 use super::mounts::{self, StagedMounts};
 use super::proxy::PROXY_PORT;
-use super::spec::{InitMode, SandboxNetwork, SandboxRoot, SandboxSpec};
+use super::spec::{InitMode, SandboxNetwork, SandboxRoot, SandboxSpec, SecretFile};
 use crate::isolate::{SyscallContext, SyscallError, proc, wire};
 
 /// Device files that every program expects.
@@ -70,10 +71,15 @@ fn prepare(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), SyscallErr
     leave_session_keyring();
     set_up_network(spec, monitor)?;
 
+    rustix::process::umask(Mode::from_raw_mode(0o022));
     let sources = MountSources::collect(spec, &stage)?;
     enter_root(spec, &stage)?;
     sources.attach_all(spec)?;
     write_secrets(spec)?;
+    place_files(spec)?;
+    if spec.creates_cwd {
+        create_cwd(spec)?;
+    }
     if spec.init == InitMode::Own {
         console(monitor)?;
     } else if spec.terminal {
@@ -81,7 +87,6 @@ fn prepare(spec: &SandboxSpec, monitor: BorrowedFd<'_>) -> Result<(), SyscallErr
         wire::send(monitor, &FromInside::Console, &[controller.as_fd()])
             .named("send to monitor")?;
     }
-    rustix::process::umask(Mode::from_raw_mode(0o022));
     Ok(())
 }
 
@@ -222,15 +227,25 @@ impl MountSources {
         for (path, null) in &self.masks {
             attach(null, Path::new(path), false)?;
         }
-        for wanted in &spec.tmpfs {
-            let options = format!("mode={:o},size={}", wanted.mode, wanted.size_bytes);
-            tmpfs(&wanted.target, &options, MountFlags::empty())?;
-        }
         if let Some(resolver) = &self.resolver {
             attach(resolver, Path::new("/etc/resolv.conf"), false)?;
         }
-        for (target, is_folder, tree) in &self.binds {
-            attach(tree, target, *is_folder)?;
+        // Outer mounts come first, because they would hide those inside them.
+        let depth = |target: &Path| target.components().count();
+        let memory = spec.tmpfs.iter().map(|wanted| depth(&wanted.target));
+        let bound = self.binds.iter().map(|(target, ..)| depth(target));
+        for level in 0..=memory.chain(bound).max().unwrap_or(0) {
+            for wanted in &spec.tmpfs {
+                if depth(&wanted.target) == level {
+                    let options = format!("mode={:o},size={}", wanted.mode, wanted.size_bytes);
+                    tmpfs(&wanted.target, &options, MountFlags::empty())?;
+                }
+            }
+            for (target, is_folder, tree) in &self.binds {
+                if depth(target) == level {
+                    attach(tree, target, *is_folder)?;
+                }
+            }
         }
         Ok(())
     }
@@ -371,7 +386,6 @@ fn device_folder() -> Result<(), SyscallError> {
 }
 
 fn write_secrets(spec: &SandboxSpec) -> Result<(), SyscallError> {
-    use std::io::Write;
     for secret in &spec.secrets {
         if !spec
             .tmpfs
@@ -391,15 +405,44 @@ fn write_secrets(spec: &SandboxSpec) -> Result<(), SyscallError> {
                 .create(folder)
                 .at("mkdir", folder)?;
         }
-        fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(secret.mode)
-            .open(&secret.target)
-            .and_then(|mut file| file.write_all(&secret.data))
-            .at("write secret", &secret.target)?;
-        let owner = (Some(spec.uid), Some(spec.gid));
-        std::os::unix::fs::chown(&secret.target, owner.0, owner.1).at("chown", &secret.target)?;
+        write_file(&secret.target, secret, spec.uid, spec.gid)?;
+    }
+    Ok(())
+}
+
+fn write_file(path: &Path, content: &SecretFile, uid: u32, gid: u32) -> Result<(), SyscallError> {
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .at("write secret", &content.target)?;
+    file.write_all(&content.data)
+        .and_then(|()| std::os::unix::fs::fchown(&file, Some(uid), Some(gid)))
+        .and_then(|()| file.set_permissions(fs::Permissions::from_mode(content.mode)))
+        .at("write secret", &content.target)
+}
+
+/// Writes each file to memory and mounts it at its target, which is then its only name.
+fn place_files(spec: &SandboxSpec) -> Result<(), SyscallError> {
+    let draft = Path::new("/dev/shm/placed");
+    for placed in &spec.placed {
+        write_file(draft, &placed.file, placed.uid, placed.gid)?;
+        attach(&clone_tree(draft)?, &placed.file.target, false)?;
+        fs::remove_file(draft).at("unlink", draft)?;
+    }
+    Ok(())
+}
+
+fn create_cwd(spec: &SandboxSpec) -> Result<(), SyscallError> {
+    let missing = spec.cwd.ancestors().take_while(|folder| !folder.exists());
+    let missing: Vec<&Path> = missing.collect();
+    for folder in missing.into_iter().rev() {
+        fs::DirBuilder::new()
+            .mode(0o755)
+            .create(folder)
+            .and_then(|()| std::os::unix::fs::chown(folder, Some(spec.uid), Some(spec.gid)))
+            .at("create the working directory", folder)?;
     }
     Ok(())
 }

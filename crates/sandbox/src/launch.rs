@@ -231,6 +231,9 @@ impl SandboxLauncher {
             SandboxOutput::Pipes => (Stdio::piped(), Stdio::piped()),
             SandboxOutput::Joined => {
                 let (reader, writer) = io::pipe().map_err(start)?;
+                // Opening `/dev/stderr` checks the pipe's mode, and no user inside is its owner.
+                rustix::fs::fchmod(&writer, rustix::fs::Mode::from_raw_mode(0o666))
+                    .map_err(|errno| start(errno.into()))?;
                 let reader = std::process::ChildStdout::from(OwnedFd::from(reader));
                 joined = Some(ChildStdout::from_std(reader).map_err(start)?);
                 let other = writer.try_clone().map_err(start)?;

@@ -45,7 +45,7 @@ pub use launch::{FinishedCommand, Sandbox, SandboxError, SandboxLauncher, Sandbo
 pub use message::SandboxExit;
 pub use monitor::entry;
 pub use spec::{
-    BindMount, DEFAULT_PATH, InitMode, LimitOf, OverlayMount, Rlimit, SandboxNetwork, SandboxRoot,
-    SandboxSpec, SecretFile, TmpfsMount,
+    BindMount, DEFAULT_PATH, InitMode, LimitOf, OverlayMount, PlacedFile, Rlimit, SandboxNetwork,
+    SandboxRoot, SandboxSpec, SecretFile, TmpfsMount,
 };
 pub use watch::{MissingService, OPTIONAL_SERVICES};

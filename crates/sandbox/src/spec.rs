@@ -26,15 +26,21 @@ pub struct SandboxSpec {
     /// The whole environment; nothing of the worker's own is inherited.
     pub env: BTreeMap<String, String>,
     pub cwd: PathBuf,
+    /// Creates what is missing of [`SandboxSpec::cwd`], owned by the command's user.
+    pub creates_cwd: bool,
     /// User and group ids inside the sandbox.
     pub uid: u32,
     pub gid: u32,
+    /// Supplementary groups.
+    pub groups: Vec<u32>,
     pub network: SandboxNetwork,
     /// Addresses on the loopback device besides 127.0.0.1.
     pub addresses: Vec<Ipv4Addr>,
     pub binds: Vec<BindMount>,
     pub tmpfs: Vec<TmpfsMount>,
     pub secrets: Vec<SecretFile>,
+    /// Mounted last, so they can be inside any other mount.
+    pub placed: Vec<PlacedFile>,
     pub rlimits: Vec<Rlimit>,
     /// Memory limit for all processes, in bytes. Like [`SandboxSpec::cpus`], it applies only to
     /// [`InitMode::Ours`].
@@ -197,6 +203,16 @@ impl fmt::Debug for SecretFile {
     }
 }
 
+/// A file in the sandbox's memory that is mounted anywhere. A missing target is created, as for a
+/// [`BindMount`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlacedFile {
+    pub file: SecretFile,
+    /// Its owner and group inside the sandbox.
+    pub uid: u32,
+    pub gid: u32,
+}
+
 /// A limit of `setrlimit(2)`, soft and hard the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rlimit {
@@ -238,8 +254,10 @@ impl SandboxSpec {
             command: command.into_iter().map(Into::into).collect(),
             env: env.map(|(key, value)| (key.into(), value.into())).into(),
             cwd: PathBuf::from("/"),
+            creates_cwd: false,
             uid: 0,
             gid: 0,
+            groups: Vec::new(),
             network: SandboxNetwork::None,
             addresses: Vec::new(),
             binds: Vec::new(),
@@ -256,6 +274,7 @@ impl SandboxSpec {
                 },
             ],
             secrets: Vec::new(),
+            placed: Vec::new(),
             rlimits: vec![
                 Rlimit {
                     resource: LimitOf::OpenFiles,
