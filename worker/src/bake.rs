@@ -18,6 +18,7 @@ pub mod conformance;
 pub mod disk;
 pub mod driver;
 pub mod engine;
+pub mod indexes;
 pub(crate) mod inherit;
 mod installer;
 pub mod key;

@@ -166,6 +166,9 @@ pub struct BakeConfig {
     /// Whether steps may reach names that only the company's proxy can resolve. Their addresses
     /// are not checked. Default false.
     pub proxy_remote_dns: bool,
+    /// PEM files, or directories of them, with certificate authorities that steps trust in addition
+    /// to the image's. They are not stored in the image. Default none.
+    pub authorities: Vec<Utf8PathBuf>,
     /// Whether `network: host` is allowed in steps. Default false.
     pub allow_host_network: bool,
     /// Size limit of the package cache. Default 4GiB.
@@ -208,6 +211,7 @@ impl Default for BakeConfig {
             proxy_allow: Vec::new(),
             proxy_deny: Vec::new(),
             proxy_remote_dns: false,
+            authorities: Vec::new(),
             allow_host_network: false,
             package_cache: ByteSize::from_bytes(4 << 30),
             layer_cache: ByteSize::from_bytes(20 << 30),

@@ -47,6 +47,7 @@ use crate::bake::cloud::CloudBaker;
 use crate::bake::disk::DiskCache;
 use crate::bake::engine::DiskEngine;
 use crate::bake::lookup::RemoteLayerLookup;
+use crate::bake::steps::authorities::StepAuthorities;
 use crate::bake::steps::cache::StepCaches;
 use crate::bake::steps::run::StepContext;
 use crate::config::{TokenFileError, WorkerConfig, read_token};
@@ -153,7 +154,7 @@ pub enum WorkerError {
     /// The id mapping for sandboxes.
     #[error("find ids for sandboxes")]
     Ids(#[from] oast_sandbox::isolate::IdMapError),
-    /// A proxy rule is invalid.
+    /// A proxy rule or a certificate authority is invalid.
     #[error("read bake.{field}: {reason}")]
     Rule {
         /// The config field.
@@ -312,7 +313,13 @@ async fn run_worker(
         let keeper = oast_tls::keep_renewed(identity, members, tasks.cancelled());
         tasks.spawn("certificates", TaskPolicy::SERVICE, keeper);
     }
+    let authorities =
+        StepAuthorities::load(&config.bake.authorities).map_err(|err| WorkerError::Rule {
+            field: "authorities",
+            reason: err.to_string(),
+        })?;
     let step_context = StepContext {
+        authorities: Arc::new(authorities),
         launcher: launcher.clone(),
         proxy,
         caches: Arc::new(StepCaches::open(
@@ -360,6 +367,7 @@ async fn run_worker(
         store: store.clone(),
         finder,
         in_flight: Arc::default(),
+        indexes: Arc::default(),
         guest_daemon,
         clock: clock.clone(),
         tasks: tasks.clone(),

@@ -44,6 +44,9 @@ pub const CACHE: ByteSize = ByteSize::from_bytes(16 << 30);
 const CACHE_MIN: ByteSize = ByteSize::from_bytes(4 << 30);
 /// Environment variables that are passed to the daemons, in addition to the proxy variables.
 const ENV_KEPT: [&str; 4] = ["PATH", "HOME", "LANG", "SSL_CERT_FILE"];
+/// Where Debian and Ubuntu keep the CAs that were added to this machine. Steps trust them too, so
+/// that they work in a network that inspects TLS.
+const LOCAL_AUTHORITIES: &str = "/usr/local/share/ca-certificates";
 
 /// The paths and ports of a quickstart farm.
 #[derive(Clone, Debug)]
@@ -342,13 +345,17 @@ impl QuickstartLayout {
         let share = self.cache.bytes() / u64::from(WORKERS);
         let rest = ByteSize::from_bytes(share / 8);
         let layers = ByteSize::from_bytes(share - 2 * rest.bytes());
+        let authorities = match std::path::Path::new(LOCAL_AUTHORITIES).read_dir() {
+            Ok(_) => format!("authorities = [\"{LOCAL_AUTHORITIES}\"]\n"),
+            Err(_) => String::new(),
+        };
         let denied = quoted((1..=MEMBERS).map(|id| self.member(id)).collect());
         format!(
             "name = \"worker-{number}\"\ndata_dir = {}\nstore_dir = {}\ncoordinators = [{coordinators}]\n\
              listen = \"{}\"\nslots = 2\ngroups = \"{}.worker-{number}\"\n\n\
              [local_cloud]\naddress = \"{}\"\ntoken_file = {}\n\n\
              [bake]\nproxy_allow = [\"{counter}\"]\nproxy_deny = [{denied}]\nlayer_cache = \"{layers}\"\n\
-             package_cache = \"{rest}\"\nstep_caches = \"{rest}\"\n\n[tls]\ndir = {}\n",
+             package_cache = \"{rest}\"\nstep_caches = \"{rest}\"\n{authorities}\n[tls]\ndir = {}\n",
             self.path(&format!("workers/{number}")),
             self.path("store"),
             self.worker_port(number),

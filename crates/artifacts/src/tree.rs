@@ -145,6 +145,17 @@ impl SourceTree {
         }
     }
 
+    /// A part of a tree. All entries must come from the same one.
+    pub fn of_entries<'a>(entries: impl IntoIterator<Item = &'a TreeEntry>) -> SourceTree {
+        let mut entries: Vec<TreeEntry> = entries.into_iter().cloned().collect();
+        entries.sort_by(|a, b| a.path.cmp(&b.path));
+        entries.dedup_by(|a, b| a.path == b.path);
+        SourceTree {
+            version: VERSION,
+            entries,
+        }
+    }
+
     /// The entries, sorted by path.
     pub fn entries(&self) -> &[TreeEntry] {
         &self.entries

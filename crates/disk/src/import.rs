@@ -12,6 +12,7 @@
 //!
 //! An OCI image's entry point, user and environment apply only to containers and are ignored.
 
+mod archive;
 mod disk;
 mod layout;
 mod media;
@@ -25,6 +26,7 @@ use oast_model::pipeline::FileFormat;
 use oast_sandbox::root_tree::RootTree;
 use tokio_util::sync::CancellationToken;
 
+pub use archive::{UnpackedArchive, unpack_if_archive};
 pub use disk::DiskImportError;
 pub use layout::LayoutError;
 pub use unpack::{TarLimits, TarUnpackError};
@@ -169,10 +171,7 @@ fn decompressing_reader(file: impl Read + 'static) -> io::Result<Box<dyn Read>> 
             )?;
             Box::new(liblzma::bufread::XzDecoder::new_stream(file, stream))
         }
-        [b'B', b'Z', b'h', ..] => {
-            let problem = "it is compressed with bzip2; use gzip, xz or zstd";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
-        }
+        [b'B', b'Z', b'h', b'1'..=b'9', ..] => Box::new(bzip2::bufread::MultiBzDecoder::new(file)),
         _ => Box::new(file),
     })
 }

@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 
 pub use index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
 pub use key::LayerKey;
-pub use pack::{PackError, PackOptions, pack};
+pub use pack::{PackError, PackOptions, pack, scan};
 pub use relocate::relocate;
 pub use unpack::{LayerUnpackError, SkippedEntry, StagedLayer, host_value, unpack};
 pub use verify::{LayerDamage, verify};

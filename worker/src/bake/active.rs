@@ -16,6 +16,7 @@ use oast_model::pipeline::{BakeEngine, BakeSpec, CopyFiles, CopySource, StepActi
 use oast_model::task::NamedImage;
 
 use super::app::GuestDaemon;
+use super::indexes::LayerIndexes;
 use super::key::{KeyInputs, KeyScope};
 use super::lookup::LayerLookup;
 use super::registry::RegistryBases;
@@ -36,6 +37,8 @@ pub struct BakeContext {
     pub finder: Arc<dyn LayerLookup>,
     /// Layers that this process has built or is building.
     pub in_flight: Arc<InFlightLayers>,
+    /// The indexes of the layers that steps have selected files from.
+    pub indexes: Arc<LayerIndexes>,
     /// For timestamps and delays.
     pub clock: SharedClock,
     /// Runs blocking work, and work that continues after the bake.

@@ -13,8 +13,8 @@ use oast_model::bake::{CachedLayer, ENGINE_VERSION, TrustScope};
 use oast_model::names::SecretName;
 pub use oast_model::pipeline::StepEnvironment;
 use oast_model::pipeline::{
-    AnsibleStep, Arch, AzureImage, BakeSpec, CopyFiles, CopySource, FileFormat, PackagesStep,
-    RunStep, SecretDelivery, SecretUse, SystemdStep,
+    AnsibleStep, Arch, AzureImage, BakeSpec, ContainerMount, ContainerMountKind, CopyFiles,
+    CopySource, FileFormat, PackagesStep, RunStep, SecretDelivery, SecretUse, SystemdStep,
 };
 use serde_json::json;
 
@@ -24,6 +24,7 @@ use oast_disk::layer::LayerKey;
 
 mod chain;
 mod inputs;
+mod selected;
 
 /// The sharing scope of a base. The engine picks its packages from archives that the operator
 /// trusts, so all teams share it unless the pipeline supplies its own archive.
@@ -200,8 +201,26 @@ pub fn run(
     if run.machine {
         step["machine"] = json!(true);
     }
-    let trust = scope.sharing_scope(&run.secrets, !run.caches.is_empty());
+    if !run.exec.is_empty() {
+        step["exec"] = json!(run.exec);
+    }
+    if let Some(process) = &run.container {
+        let mounts: Vec<_> = process.mounts.iter().map(mount).collect();
+        step["container"] = json!({ "workdir": process.workdir, "user": process.user });
+        step["mounts"] = json!(mounts);
+    }
+    let trust = scope.sharing_scope(&run.secrets, run.uses_caches());
     digest(scope, Some(parent), &step, &state.env, files, "", &trust)
+}
+
+/// A mount's settings. A bind mount counts by its content, wherever that comes from.
+fn mount(mount: &ContainerMount) -> serde_json::Value {
+    match &mount.kind {
+        ContainerMountKind::Bind { writable, .. } => {
+            json!([mount.target, { "writable": writable }])
+        }
+        kind => json!([mount.target, kind]),
+    }
 }
 
 /// The key of a `systemd` step with its unit files.
@@ -314,7 +333,32 @@ pub fn last_segment(path: &str) -> &str {
         .unwrap_or(path)
 }
 
-/// The key of a `copy` step; `None` if the source path is not in the tree. `image` is the digest of
+/// The key of a `copy` step that selects its files. `files` has their digest.
+pub fn selective_copy(
+    scope: KeyScope<'_>,
+    parent: Digest,
+    copy: &CopyFiles,
+    files: &[(String, Digest)],
+) -> Digest {
+    let step = json!({
+        "copy": copy.to,
+        "mode": copy.mode,
+        "owner": copy.owner,
+        "docker": copy.docker.as_ref().map(|rules| json!({ "unpack": rules.unpack })),
+    });
+    let trust = scope.trust.to_string();
+    digest(
+        scope,
+        Some(parent),
+        &step,
+        &BTreeMap::new(),
+        files,
+        "",
+        &trust,
+    )
+}
+
+/// The key of a `copy` of one whole path; `None` if the source path is not in the tree. `image` is the digest of
 /// the layers that it copies from. The commands' environment and working directory do not affect
 /// it.
 pub fn copy(
@@ -342,7 +386,11 @@ pub fn copy(
         CopySource::Url { sha256 } => {
             step["sha256"] = json!(sha256);
             step["file"] = json!(last_segment(&copy.from));
+            if let Some(rules) = &copy.docker {
+                step["docker"] = json!({ "unpack": rules.unpack });
+            }
         }
+        CopySource::Stage { .. } => return None,
         CopySource::Image { .. } => {
             step["image"] = json!(copy.from);
             // The metadata that is preserved in addition to content, times and modes.

@@ -4,7 +4,9 @@
 pub mod account;
 pub mod ansible;
 pub mod app;
+pub mod authorities;
 pub mod cache;
+pub mod container;
 pub mod copy;
 pub mod download;
 pub mod packages;

@@ -124,6 +124,7 @@ fn disk_engine(root: &Utf8Path) -> Result<DiskEngine> {
         store,
         cloud: None,
         step_context: StepContext {
+            authorities: Arc::default(),
             launcher: launcher.clone(),
             proxy: EgressProxy::new(EgressPolicy::default(), tasks.clone(), clock.clone()),
             caches: Arc::new(caches),

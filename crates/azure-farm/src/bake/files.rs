@@ -1,13 +1,14 @@
 //! Delivers the commit's files to a VM, as an archive on an attached disk.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use oast_artifacts::{ArtifactStore, Digest, EntryKind};
+use oast_artifacts::{ArtifactStore, Digest, EntryKind, TreeEntry};
 use oast_azure::ArmName;
 use oast_azure::blob::{SasUrl, UploadOptions, upload};
 use oast_azure::compute::{disks, options, read};
 use oast_daemon::telemetry::chain;
-use oast_model::pipeline::StepAction;
+use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
+use oast_worker::bake::steps::copy::{CommitSelection, select_from_commit};
 use oast_worker::runner::AttemptError;
 use oast_worker::tree_path::normal_path;
 use serde_json::{Value, json};
@@ -74,14 +75,74 @@ impl AzureBaker {
     }
 }
 
+/// The directory in the archive with what a step selects from the commit.
+fn selection_folder(index: usize) -> String {
+    format!(".oast-copy-{index}")
+}
+
 impl VmBackend<'_> {
+    /// What a step selects from the commit, if it is a copy with a list, a glob or exclusions. The
+    /// worker selects, so that both engines copy the same files.
+    fn selection(&self, index: usize) -> Result<Option<CommitSelection<'_>>, AttemptError> {
+        match &self.bake.request.bake.steps[index].action {
+            StepAction::Copy(copy)
+                if copy.source == CopySource::Commit && self.bake.is_selective(copy) =>
+            {
+                let selection = select_from_commit(copy, &self.bake.tree);
+                selection
+                    .map(Some)
+                    .map_err(|err| self.bake.selection_error(index, &err))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// The plain copy from the archive that stands for a step with a selection.
+    pub(super) fn selected_copy(&self, index: usize) -> Result<Option<StepAction>, AttemptError> {
+        let action = &self.bake.request.bake.steps[index].action;
+        let (StepAction::Copy(copy), Some(selection)) = (action, self.selection(index)?) else {
+            return Ok(None);
+        };
+        let from = match selection.entries.first() {
+            Some((name, _)) if selection.is_single_file => {
+                format!("{}/{name}", selection_folder(index))
+            }
+            _ => selection_folder(index),
+        };
+        Ok(Some(StepAction::Copy(CopyFiles {
+            mode: copy.mode,
+            owner: copy.owner.clone(),
+            ..CopyFiles::new(from, &copy.to)
+        })))
+    }
+
+    /// The commit's entries that this step and the later ones need, by their paths in the archive.
+    /// `None` is a directory.
+    fn commit_files(
+        &self,
+        first: usize,
+    ) -> Result<BTreeMap<String, Option<&TreeEntry>>, AttemptError> {
+        let mut files = BTreeMap::new();
+        let steps = self.bake.request.bake.steps.iter().enumerate();
+        for (index, step) in steps.skip(first) {
+            if let Some(selection) = self.selection(index)? {
+                for (path, entry) in selection.entries {
+                    let path = format!("{}/{path}", selection_folder(index));
+                    files.insert(path.trim_end_matches('/').to_owned(), entry);
+                }
+                continue;
+            }
+            for path in step.action.sources() {
+                let entries = self.bake.tree.under(normal_path(path));
+                files.extend(entries.map(|entry| (entry.path.clone(), Some(entry))));
+            }
+        }
+        Ok(files)
+    }
+
     /// The files that this step and the later ones need, as an archive.
     pub(super) fn archive(&self, index: usize) -> Result<Option<Vec<u8>>, AttemptError> {
-        let wanted: BTreeSet<&str> = self.bake.request.bake.steps[index..]
-            .iter()
-            .flat_map(|step| step.action.sources())
-            .map(normal_path)
-            .collect();
+        let wanted = self.commit_files(index)?;
         let app_files = match self.bake.request.bake.steps.last().map(|step| &step.action) {
             Some(StepAction::App(app)) => self.bake.app_layer(app)?.files,
             _ => Vec::new(),
@@ -90,19 +151,18 @@ impl VmBackend<'_> {
             return Ok(None);
         }
         let mut archive = tar::Builder::new(Vec::new());
-        let mut written = BTreeSet::new();
         let mut left = FILES_MAX;
-        for entry in wanted.iter().flat_map(|path| self.bake.tree.under(path)) {
-            if !written.insert(&entry.path) {
-                continue;
-            }
+        for (path, entry) in &wanted {
             let mut header = tar::Header::new_gnu();
             // Files in a commit have no modification times.
             header.set_mtime(0);
-            let added = match entry.kind {
-                EntryKind::File {
-                    size, executable, ..
-                } => {
+            let added = match entry.map(|entry| (entry, &entry.kind)) {
+                Some((
+                    entry,
+                    EntryKind::File {
+                        size, executable, ..
+                    },
+                )) => {
                     let bytes =
                         self.bake
                             .context
@@ -112,25 +172,25 @@ impl VmBackend<'_> {
                         let text = chain(&err).to_string();
                         AttemptError::failed(format!("bring {} to a machine: {text}", entry.path))
                     })?;
-                    left = left.saturating_sub(size);
-                    header.set_mode(if executable { 0o755 } else { 0o644 });
+                    left = left.saturating_sub(*size);
+                    header.set_mode(if *executable { 0o755 } else { 0o644 });
                     header.set_size(bytes.len() as u64);
-                    archive.append_data(&mut header, &entry.path, &bytes[..])
+                    archive.append_data(&mut header, path, &bytes[..])
                 }
-                EntryKind::Symlink { ref target } => {
+                Some((_, EntryKind::Symlink { target })) => {
                     header.set_entry_type(tar::EntryType::Symlink);
                     header.set_mode(0o777);
                     header.set_size(0);
-                    archive.append_link(&mut header, &entry.path, target)
+                    archive.append_link(&mut header, path, target)
                 }
-                EntryKind::EmptyFolder => {
+                Some((_, EntryKind::EmptyFolder)) | None => {
                     header.set_entry_type(tar::EntryType::Directory);
                     header.set_mode(0o755);
                     header.set_size(0);
-                    archive.append_data(&mut header, &entry.path, std::io::empty())
+                    archive.append_data(&mut header, path, std::io::empty())
                 }
             };
-            added.map_err(|err| AttemptError::errored(format!("pack {}: {err}", entry.path)))?;
+            added.map_err(|err| AttemptError::errored(format!("pack {path}: {err}")))?;
         }
         for file in app_files {
             let mut header = tar::Header::new_gnu();

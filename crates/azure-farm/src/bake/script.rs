@@ -171,6 +171,11 @@ fn run_linux(script: &mut String, run: &RunStep, state: &StepEnvironment) {
                 shell => format!("set -- {shell} {path}{args}\n"),
             }
         }
+        None if !run.exec.is_empty() => {
+            let words: Vec<String> = run.exec.iter().map(|word| shell_quote(word)).collect();
+            // `env` finds a program where the shell would find its own builtin.
+            format!("set -- env -- {}\n", words.join(" "))
+        }
         None => {
             let end = heredoc_delimiter(&run.command);
             format!(

@@ -16,7 +16,8 @@ impl VmBackend<'_> {
     pub(super) async fn run_with_retries(&mut self, index: usize) -> Result<(), AttemptError> {
         let (label, below) = (self.bake.label(index), self.boot_source()?);
         let bake = &self.bake.request.bake;
-        let action = &bake.steps[index].action;
+        let selected = self.selected_copy(index)?;
+        let action = selected.as_ref().unwrap_or(&bake.steps[index].action);
         let mut text = script::render_step(action, &StepEnvironment::at(bake, index), self.base.os);
         if let StepAction::App(app) = action {
             text.push_str(&self.bake.app_layer(app)?.script);

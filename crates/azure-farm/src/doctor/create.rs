@@ -581,6 +581,7 @@ impl CheckRun<'_> {
             store: self.store.clone(),
             finder: Arc::new(NoLayers),
             in_flight: Arc::default(),
+            indexes: Arc::default(),
             guest_daemon: None,
             clock: self.process.clock.clone(),
             tasks: self.process.tasks.clone(),

@@ -130,6 +130,7 @@ impl Farm<'_> {
             store: self.stage.store.clone(),
             finder: Arc::new(Nobody),
             in_flight: Arc::default(),
+            indexes: Arc::default(),
             guest_daemon: None,
             clock,
             tasks: TaskRegistry::new(SystemClock::shared(), CancellationToken::new()),

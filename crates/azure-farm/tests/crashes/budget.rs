@@ -242,6 +242,7 @@ impl<'s> Town<'s> {
             store: stage.store.clone(),
             finder: Arc::new(Nobody),
             in_flight: Arc::default(),
+            indexes: Arc::default(),
             guest_daemon: None,
             clock: Arc::new(self.clock.clone()),
             tasks: self.tasks.clone(),

@@ -104,6 +104,7 @@ async fn keys(site: &TestSite<'_>, token: u64, request: &BakeRequest) -> String 
         store: site.farm.stage.store.clone(),
         finder: Arc::new(KeyRecorder(sender)),
         in_flight: Arc::default(),
+        indexes: Arc::default(),
         guest_daemon: None,
         clock: Arc::new(site.farm.bench.clock.clone()),
         tasks: TaskRegistry::new(SystemClock::shared(), CancellationToken::new()),

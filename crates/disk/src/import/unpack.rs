@@ -65,7 +65,9 @@ impl Default for TarLimits {
 #[derive(Debug, thiserror::Error)]
 pub enum TarUnpackError {
     /// The file is corrupt or not an archive.
-    #[error("read the archive; is it a tar archive, plain or compressed with gzip, xz or zstd?")]
+    #[error(
+        "read the archive; is it a tar archive, plain or compressed with gzip, bzip2, xz or zstd?"
+    )]
     Read(#[source] io::Error),
     /// An entry is not allowed in an image.
     #[error("the archive's entry {path:?} {why}")]
@@ -174,6 +176,14 @@ impl<'a> TarUnpacker<'a> {
             mine.insert(path.into_bytes());
         }
         Ok(())
+    }
+
+    /// The directories that have had an entry of their own.
+    pub fn listed_folders(&self) -> BTreeSet<String> {
+        let paths = self.folders.keys();
+        paths
+            .map(|path| String::from_utf8_lossy(path).into_owned())
+            .collect()
     }
 
     /// Applies directory attributes, deepest first. Returns the skipped entries.

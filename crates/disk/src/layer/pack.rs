@@ -71,15 +71,7 @@ pub fn pack(
     folder: &Utf8Path,
     options: &PackOptions,
 ) -> Result<(LayerRecord, LayerIndex), PackError> {
-    let mut walk = PackWalk {
-        folder,
-        options,
-        entries: Vec::new(),
-        links: HashMap::new(),
-        buffer: vec![0; MAX_XATTR_BYTES],
-    };
-    walk.entry(String::new())?;
-    let mut index = LayerIndex::new(walk.entries);
+    let mut index = scan(folder, options)?;
 
     // Offsets follow the order of paths: neighbours on disk are neighbours in the data.
     let mut files = Vec::new();
@@ -119,6 +111,19 @@ pub fn pack(
         azure: None,
     };
     Ok((record, index))
+}
+
+/// Lists `folder` as [`pack`] does, without storing it. All offsets are 0.
+pub fn scan(folder: &Utf8Path, options: &PackOptions) -> Result<LayerIndex, PackError> {
+    let mut walk = PackWalk {
+        folder,
+        options,
+        entries: Vec::new(),
+        links: HashMap::new(),
+        buffer: vec![0; MAX_XATTR_BYTES],
+    };
+    walk.entry(String::new())?;
+    Ok(LayerIndex::new(walk.entries))
 }
 
 /// Fills `buffer` with the data of the layer from `start`.

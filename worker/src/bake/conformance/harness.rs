@@ -161,6 +161,7 @@ where
                 store: self.store.clone(),
                 finder: leader.clone(),
                 in_flight: Arc::default(),
+                indexes: Arc::default(),
                 guest_daemon: None,
                 clock: self.clock.clone(),
                 tasks: self.tasks.clone(),

@@ -6,11 +6,15 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::telemetry::chain;
 use oast_debian::BaseContext;
 use oast_disk::layer::UnpackedLayer;
-use oast_model::pipeline::{CopyFiles, CopySource, RunStep, StepAction, SystemdStep};
+use oast_model::pipeline::{
+    ContainerMountKind, CopyFiles, CopySource, RunStep, StepAction, SystemdStep,
+};
+use oast_sandbox::BindMount;
 
 use super::SandboxBackend;
 use crate::bake::key::StepEnvironment;
 use crate::bake::leaks::find_leaks;
+use crate::bake::steps::container::{BOUND_FILES, bind_as_copy};
 use crate::bake::steps::run::{StepCommand, StepLabel, StepMounts};
 use crate::bake::steps::script::{SCRIPT_BYTES_MAX, unix_text};
 use crate::bake::steps::{app, copy, download, systemd, view};
@@ -70,6 +74,7 @@ impl SandboxBackend<'_> {
                     let script = self.file(&label, script, SCRIPT_BYTES_MAX).await?;
                     found.script = Some(unix_text(script));
                 }
+                found.binds = self.bind_mounts(at, run).await?;
                 let state = StepEnvironment::at(&self.request.bake, at);
                 self.run_commands(&label, run, &state, &found, &below, &folder)
                     .await
@@ -155,7 +160,7 @@ impl SandboxBackend<'_> {
             folder,
         };
         let cooked = self.engine.step_context.run(self.attempt, order).await;
-        if !run.caches.is_empty() {
+        if run.uses_caches() {
             let caches = self.engine.step_context.caches.clone();
             let shrinking = move || caches.shrink();
             self.engine
@@ -193,6 +198,39 @@ impl SandboxBackend<'_> {
         Ok(systemd::command(units, texts))
     }
 
+    /// Gives each bind mount a private copy of its files, so that the step can change no layer.
+    async fn bind_mounts(&self, at: usize, run: &RunStep) -> Result<Vec<BindMount>, AttemptError> {
+        let number = self.bake.label(at).number;
+        let mut binds = Vec::new();
+        for (position, mount) in run.mounts().iter().enumerate() {
+            let Some(files) = bind_as_copy(mount) else {
+                continue;
+            };
+            let folder = self.path(&format!("step-{number}-mount-{position}"));
+            let source = self
+                .copy(at, &files, Vec::new(), folder)
+                .await?
+                .join(BOUND_FILES);
+            // The sandbox's helper would follow a link on this machine.
+            if !source
+                .symlink_metadata()
+                .is_ok_and(|found| found.is_dir() || found.is_file())
+            {
+                return Err(AttemptError::failed(format!(
+                    "{}: the source {} of the mount at {} is neither a file nor a directory; correct its path",
+                    self.bake.label(at),
+                    files.from,
+                    mount.target
+                )));
+            }
+            binds.push(BindMount {
+                writable: matches!(mount.kind, ContainerMountKind::Bind { writable: true, .. }),
+                ..BindMount::read_only(source.as_std_path(), mount.target.as_str())
+            });
+        }
+        Ok(binds)
+    }
+
     async fn copy(
         &self,
         at: usize,
@@ -206,10 +244,13 @@ impl SandboxBackend<'_> {
             CopySource::Url { sha256 } => {
                 copy::CopyOrigin::Fetched(self.download(label, &copy.from, sha256).await?)
             }
-            CopySource::Image { .. } => match self.bake.copied_image(at)? {
-                Some(named) => copy::CopyOrigin::Image(self.layers_of(named).await?),
-                None => return Err(AttemptError::errored(format!("{label} has no image"))),
-            },
+            CopySource::Image { image, channel } => {
+                let named = self.bake.named_image(image, channel, &label.to_string())?;
+                copy::CopyOrigin::Image(self.layers_of(named).await?)
+            }
+            CopySource::Stage { stage } => {
+                copy::CopyOrigin::Image(self.layers_of_stage(stage).await?)
+            }
         };
         let copy = copy.clone();
         let tree = self.bake.tree.clone();

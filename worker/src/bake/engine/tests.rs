@@ -343,6 +343,7 @@ fn disk_engine(
         disks: Arc::new(disks),
         cloud: None,
         step_context: StepContext {
+            authorities: Arc::default(),
             launcher: launcher.clone(),
             proxy: EgressProxy::new(EgressPolicy::default(), tasks.clone(), clock.clone()),
             caches: Arc::new(caches),
@@ -363,6 +364,7 @@ fn bake_context(engine: &DiskEngine, finder: Arc<dyn LayerLookup>) -> BakeContex
         store: engine.store.clone(),
         finder,
         in_flight: Arc::default(),
+        indexes: Arc::default(),
         guest_daemon: None,
         clock: engine.clock.clone(),
         tasks: engine.tasks.clone(),

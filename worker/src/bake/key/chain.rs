@@ -27,7 +27,7 @@ impl ActiveBake<'_> {
         if step.action.is_setting() {
             return Ok(parent);
         }
-        let mut key = self.step_key(index, parent, os)?;
+        let mut key = self.step_key(index, parent, os).await?;
         if let Some(secrets) = self.secrets_key_input(index, os) {
             key = self.key_inputs.extend_key(key, "secret values", &secrets);
         }
@@ -36,32 +36,36 @@ impl ActiveBake<'_> {
             let run = run.unwrap_or_else(|| self.attempt.task.to_string());
             key = key::each_time(self.key_scope(), key, &run);
         }
-        for path in step.action.sources() {
-            let files = self.tree.under(normal_path(path));
-            self.key_inputs.files(key, files);
-        }
+        self.record_files(index, key);
         // A finished step keeps its key, whichever engine version built it on whichever day.
         let finished = self.request.done.get(index + 1);
         Ok(finished.map_or(key, |layer| layer.key))
     }
 
-    fn step_key(&self, index: usize, parent: Digest, os: OsFamily) -> Result<Digest, AttemptError> {
+    async fn step_key(
+        &self,
+        index: usize,
+        parent: Digest,
+        os: OsFamily,
+    ) -> Result<Digest, AttemptError> {
         let (bake, scope) = (&self.request.bake, self.key_scope());
         let mut files = self.step_files(index)?;
+        files.extend(self.layer_selections(index).await?);
         Ok(match &bake.steps[index].action {
             StepAction::Run(run) => {
                 if os == OsFamily::Linux {
                     files.extend(conversion_input(&self.context.store, &self.tree, run));
                 }
-                key::run(
-                    scope,
-                    parent,
-                    run,
-                    &StepEnvironment::at(bake, index),
-                    &files,
-                )
+                let state = match run.container {
+                    Some(_) => StepEnvironment::fresh(),
+                    None => StepEnvironment::at(bake, index),
+                };
+                key::run(scope, parent, run, &state, &files)
             }
             StepAction::Systemd(units) => key::systemd(scope, parent, units, &files),
+            StepAction::Copy(copy) if self.is_selective(copy) => {
+                key::selective_copy(scope, parent, copy, &files)
+            }
             StepAction::Copy(copy) => {
                 let image = self.copied_image(index)?.map(layers_digest);
                 key::copy(scope, parent, copy, &self.tree, image)
@@ -91,8 +95,8 @@ impl ActiveBake<'_> {
     /// The files of the commit that a step reads, by path, in the order in which it names them.
     pub fn step_files(&self, index: usize) -> Result<Vec<(String, Digest)>, AttemptError> {
         let action = &self.request.bake.steps[index].action;
-        let mut files = Vec::new();
-        for path in action.sources() {
+        let mut files = self.commit_selections(index)?;
+        for path in self.whole_sources(index) {
             let digest = self.tree.digest_under(normal_path(path));
             let digest = digest.ok_or_else(|| self.missing_file_error(index, path))?;
             files.push((path.to_owned(), digest));
@@ -123,7 +127,7 @@ impl ActiveBake<'_> {
 }
 
 /// A digest that identifies an image's layers.
-fn layers_digest(named: &NamedImage) -> Digest {
+pub(super) fn layers_digest(named: &NamedImage) -> Digest {
     let mut hasher = blake3::Hasher::new();
     for layer in named.image.all_layers() {
         hasher.update(layer.as_bytes());

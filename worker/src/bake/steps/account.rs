@@ -6,7 +6,7 @@ use super::copy::CopyError;
 use super::view::LayerView;
 
 /// The home directory of users that have none.
-const NO_HOME: &str = "/";
+pub(super) const NO_HOME: &str = "/";
 
 /// The account that a command runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +68,27 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
         };
     }
     Ok(account)
+}
+
+/// The groups that list the user with this id as a member.
+///
+/// # Errors
+/// The account files cannot be read.
+pub fn groups(below: &[UnpackedLayer], uid: u32) -> Result<Vec<u32>, CopyError> {
+    let view = LayerView(below);
+    let (users, groups) = (view.read("etc/passwd")?, view.read("etc/group")?);
+    let name = users.lines().find_map(|line| {
+        let mut fields = line.split(':');
+        let name = fields.next()?;
+        (fields.nth(1)?.parse::<u32>() == Ok(uid)).then_some(name)
+    });
+    let joined = groups.lines().filter_map(|line| {
+        let mut fields = line.split(':').skip(2);
+        let gid: u32 = fields.next()?.parse().ok()?;
+        let mut members = fields.next()?.split(',');
+        members.any(|member| Some(member) == name).then_some(gid)
+    });
+    Ok(joined.collect())
 }
 
 fn unknown(kind: &'static str, name: &str) -> CopyError {

@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use oast_model::pipeline::MountAccess;
 use oast_sandbox::BindMount;
 use tokio::sync::OwnedMutexGuard;
 
@@ -46,6 +47,31 @@ pub struct StepCaches {
     bytes_max: u64,
     host_base: u32,
     turns: Mutex<FolderLocks>,
+}
+
+/// One cache directory of a step.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheMount<'a> {
+    /// Mounts with the same id and access share the directory.
+    pub id: &'a str,
+    /// Its path in the step.
+    pub target: &'a str,
+    /// The directory's mode and owner.
+    pub access: MountAccess,
+    /// Whether the step may change it.
+    pub is_writable: bool,
+}
+
+impl<'a> CacheMount<'a> {
+    /// A directory of root that is identified by its path.
+    pub const fn at(path: &'a str) -> Self {
+        CacheMount {
+            id: path,
+            target: path,
+            access: MountAccess::ROOT_FOLDER,
+            is_writable: true,
+        }
+    }
 }
 
 /// Directories that one step holds exclusively until this is dropped.
@@ -75,22 +101,32 @@ impl StepCaches {
         })
     }
 
-    /// Acquires the cache directories of `owner` for these paths, waiting if necessary.
+    /// Acquires the cache directories of `owner`, waiting if necessary.
     ///
     /// # Errors
     /// A directory cannot be created.
-    pub async fn take(&self, owner: &str, paths: &[String]) -> Result<HeldFolders, StepCacheError> {
-        let named: BTreeMap<String, &String> =
-            paths.iter().map(|path| (name(owner, path), path)).collect();
+    pub async fn take(
+        &self,
+        owner: &str,
+        mounts: &[CacheMount<'_>],
+    ) -> Result<HeldFolders, StepCacheError> {
+        let mut named: BTreeMap<String, Vec<&CacheMount<'_>>> = BTreeMap::new();
+        for mount in mounts {
+            named.entry(name(owner, mount)).or_default().push(mount);
+        }
         let mut held = HeldFolders::default();
         // Lock in name order, so that two steps never deadlock.
-        for (name, path) in named {
+        for (name, mounts) in named {
             let turn = self.lock_for(&name);
             held.turns.push(turn.lock_owned().await);
             let data = self.folder.join(&name).join("data");
-            self.make(&data)?;
-            held.binds
-                .push(BindMount::writable(data.as_std_path(), path.as_str()));
+            for mount in mounts {
+                self.make(&data, mount.access)?;
+                held.binds.push(BindMount {
+                    writable: mount.is_writable,
+                    ..BindMount::writable(data.as_std_path(), mount.target)
+                });
+            }
         }
         Ok(held)
     }
@@ -101,7 +137,7 @@ impl StepCaches {
         turns.entry(name.to_owned()).or_default().clone()
     }
 
-    fn make(&self, data: &Utf8Path) -> Result<(), StepCacheError> {
+    fn make(&self, data: &Utf8Path, access: MountAccess) -> Result<(), StepCacheError> {
         let at = |doing: &'static str| {
             move |err| StepCacheError {
                 doing,
@@ -109,16 +145,21 @@ impl StepCaches {
                 err,
             }
         };
+        let is_new = !data.exists();
         fs::create_dir_all(data).map_err(at("make the cache folder"))?;
         let parent = data.parent().unwrap_or(data);
         for folder in [&self.folder, parent] {
             let mode = fs::Permissions::from_mode(0o711);
             fs::set_permissions(folder, mode).map_err(at("open up the cache folder"))?;
         }
+        let [uid, gid] = [access.uid, access.gid].map(|id| self.host_base.saturating_add(id));
         let owner = fs::metadata(data).map_err(at("look at the cache folder"))?;
-        if owner.uid() != self.host_base {
-            chown(data, Some(self.host_base), Some(self.host_base))
-                .map_err(at("give the sandbox the cache folder"))?;
+        if owner.uid() != uid || (is_new && access.gid != 0) {
+            chown(data, Some(uid), Some(gid)).map_err(at("give the sandbox the cache folder"))?;
+        }
+        if is_new {
+            fs::set_permissions(data, fs::Permissions::from_mode(access.mode))
+                .map_err(at("set the mode of the cache folder"))?;
         }
         // Its timestamp records when it was last used.
         let now = rustix::fs::Timespec {
@@ -166,8 +207,13 @@ impl StepCaches {
     }
 }
 
-fn name(owner: &str, path: &str) -> String {
-    let text = format!("{owner}\0{path}");
+fn name(owner: &str, mount: &CacheMount<'_>) -> String {
+    let (id, MountAccess { mode, uid, gid }) = (mount.id, mount.access);
+    // Another user could not change the files that are already there.
+    let text = match mount.access {
+        MountAccess::ROOT_FOLDER => format!("{owner}\0{id}"),
+        _ => format!("{owner}\0{id}\0{mode:o} {uid} {gid}"),
+    };
     blake3::hash(text.as_bytes()).to_hex()[..32].to_owned()
 }
 
@@ -201,8 +247,8 @@ mod tests {
         StepCaches::open(folder, bytes_max, own).unwrap()
     }
 
-    fn paths(list: &[&str]) -> Vec<String> {
-        list.iter().map(|path| (*path).to_owned()).collect()
+    fn paths<'a>(list: &[&'a str]) -> Vec<CacheMount<'a>> {
+        list.iter().copied().map(CacheMount::at).collect()
     }
 
     #[tokio::test]

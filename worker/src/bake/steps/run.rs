@@ -16,16 +16,21 @@ use oast_daemon::task::holding;
 use oast_daemon::telemetry::chain;
 use oast_disk::layer::UnpackedLayer;
 use oast_model::excerpt::excerpt;
-use oast_model::pipeline::{RunStep, SHELL, SecretDelivery, SecretUse, StepNetwork};
+use oast_model::pipeline::{
+    ContainerMountKind, MountAccess, RunStep, SHELL, SecretDelivery, SecretUse, StepNetwork,
+};
 use oast_sandbox::proxy::{self, EgressProxy};
 use oast_sandbox::{
     BindMount, FinishedCommand, MissingService, OverlayMount, Sandbox, SandboxExit,
-    SandboxLauncher, SandboxOutput, SandboxRoot, SandboxSpec, SecretFile,
+    SandboxLauncher, SandboxOutput, SandboxRoot, SandboxSpec, SecretFile, TmpfsMount,
 };
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::account;
-use super::cache::StepCaches;
+use super::authorities::StepAuthorities;
+use super::cache::{CacheMount, StepCaches};
+use super::container::{self, MountPoints};
+use super::copy::CopyError;
 use super::view::LayerView;
 use crate::bake::key::StepEnvironment;
 use crate::runner::{AttemptError, TaskAttempt};
@@ -33,6 +38,11 @@ use crate::secret_forms::SecretForms;
 
 /// The script's path in the sandbox.
 pub const SCRIPT: &str = "/run/oast-step";
+/// A directory in memory that hides nothing of the image, because `/dev` is the sandbox's own.
+const OWN_FILES: &str = "/dev/oast";
+const OWN_FILES_BYTES: u64 = 16 << 20;
+/// The script's path in a Dockerfile's step, whose `/run` is part of the image.
+const CONTAINER_SCRIPT: &str = "/dev/oast/step";
 /// The sandbox path of programs that stand in for those of a running machine.
 const TOOLS: &str = "/run/oast-tools";
 /// The sandbox directory with one file per secret; the value of [`SECRETS_VARIABLE`].
@@ -62,6 +72,8 @@ pub struct StepContext {
     pub proxy: EgressProxy,
     /// Directories that steps cache.
     pub caches: Arc<StepCaches>,
+    /// Certificate authorities that steps trust in addition to the image's.
+    pub authorities: Arc<StepAuthorities>,
     /// For time-outs.
     pub clock: SharedClock,
     /// Lines of output that a failure shows.
@@ -126,6 +138,13 @@ pub struct StepCommand<'a> {
     pub folder: &'a Utf8Path,
 }
 
+impl StepCommand<'_> {
+    /// The failure of a step that names a path or an account which the image does not allow.
+    fn failure(self, err: &CopyError) -> AttemptError {
+        AttemptError::failed(format!("{}: {}", self.label, chain(err)))
+    }
+}
+
 impl StepContext {
     /// Runs the step and returns its upper folder.
     pub async fn run(
@@ -134,7 +153,8 @@ impl StepContext {
         order: StepCommand<'_>,
     ) -> Result<Utf8PathBuf, AttemptError> {
         check_startable(order)?;
-        let kept = self.caches.take(order.owner, &order.run.caches);
+        let caches = cache_mounts(order).map_err(|err| order.failure(&err))?;
+        let kept = self.caches.take(order.owner, &caches);
         let kept = kept.await.map_err(|err| AttemptError::error(&err))?;
         let binds = kept.binds.clone();
         // Release the caches to the next step only once all of this step's processes have exited.
@@ -158,11 +178,27 @@ impl StepContext {
             let folder = order.folder.join(nth.to_string());
             let mut spec = self.spec(order, &folder)?;
             for wanted in &order.run.secrets {
-                inject_secret(attempt, order.label, wanted, &mut spec)?;
+                inject_secret(attempt, order, wanted, &mut spec)?;
             }
             spec.binds.extend(binds.iter().cloned());
+            let mount_points = match order.run.container {
+                Some(_) => MountPoints::resolve(&mut spec, LayerView(order.below))
+                    .map_err(|err| order.failure(&err))?,
+                None => MountPoints::default(),
+            };
             match self.run_once(attempt, order, spec).await {
-                Ok(()) => return Ok(folder.join("upper")),
+                Ok(()) => {
+                    let upper = folder.join("upper");
+                    mount_points
+                        .remove_from(upper.as_std_path())
+                        .map_err(|err| {
+                            AttemptError::errored(format!(
+                                "remove the mount points of {}: {err}",
+                                order.label
+                            ))
+                        })?;
+                    return Ok(upper);
+                }
                 Err(halt @ AttemptError::Failed { .. }) => failure = halt,
                 Err(halt) => return Err(halt),
             }
@@ -259,7 +295,14 @@ impl StepContext {
             Err(err) => {
                 let text = format!("start {}: {}", order.label, chain(&err));
                 return Err(match is_program_error(&err) {
-                    true => AttemptError::failed(text),
+                    true => AttemptError::failed(format!(
+                        "{text}; the image needs the program, and the interpreter or C library that it was made for"
+                    )),
+                    false if order.run.container.is_some() && is_path_error(&err) => {
+                        AttemptError::failed(format!(
+                            "{text}; check the step's mounts, user and working directory"
+                        ))
+                    }
                     false => AttemptError::errored(text),
                 });
             }
@@ -304,6 +347,8 @@ impl StepContext {
         let mut missed: VecDeque<String> = sandbox
             .unserved
             .iter()
+            // In a Dockerfile, only the exit code counts.
+            .filter(|_| order.run.container.is_none())
             .map(describe_missing_service)
             .collect();
         let end = match exit {
@@ -333,8 +378,22 @@ impl StepContext {
     ) -> Result<(Sandbox, Option<proxy::EgressHandle>), AttemptError> {
         let mut spec = self.spec(order, order.folder)?;
         spec.terminal = true;
+        if order.run.container.is_some() {
+            let access = MountAccess {
+                uid: spec.uid,
+                ..MountAccess::ROOT_FOLDER
+            };
+            spec.placed
+                .push(container::placed_file(SCRIPT, access, script_text(order)));
+        }
         spec.env.insert("TERM".to_owned(), terminal.to_owned());
-        let argv = ["/bin/sh", "-c", SHELL_IN, "oast", &order.state.workdir];
+        if !has_shell(order) {
+            return Err(AttemptError::failed(format!(
+                "the image has no /bin/sh before {}, so no shell can be opened",
+                order.label
+            )));
+        }
+        let argv = ["/bin/sh", "-c", SHELL_IN, "oast", workdir(order)];
         spec.command = argv.map(str::to_owned).to_vec();
         let started = self.launcher.spawn(spec, SandboxOutput::Pipes).await;
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
@@ -355,25 +414,12 @@ impl StepContext {
             StepNetwork::Proxy => oast_sandbox::SandboxNetwork::Proxy,
             StepNetwork::Host => oast_sandbox::SandboxNetwork::Host,
         };
-        spec.env
-            .insert("DEBIAN_FRONTEND".to_owned(), "noninteractive".to_owned());
-        if let Some(user) = &order.state.user {
-            let account = account::find(order.below, user)
-                .map_err(|err| AttemptError::failed(format!("{}: {}", order.label, chain(&err))))?;
-            spec.uid = account.uid;
-            spec.gid = account.gid;
-            spec.env.insert("HOME".to_owned(), account.home);
+        let view = LayerView(order.below);
+        match &order.run.container {
+            Some(process) => container::configure(&mut spec, process, view),
+            None => apply_settings(&mut spec, order),
         }
-        if order.run.network == StepNetwork::Proxy {
-            spec.env.extend(proxy::environment());
-        }
-        spec.env.extend(
-            order
-                .state
-                .env
-                .iter()
-                .map(|(name, value)| (name.clone(), value.clone())),
-        );
+        .map_err(|err| order.failure(&err))?;
         let own = order.run.env.iter();
         spec.env
             .extend(own.map(|(name, value)| (name.clone(), value.clone())));
@@ -381,19 +427,137 @@ impl StepContext {
         if order.run.machine {
             imitate_machine(&mut spec);
         }
-        let script = match &order.found.script {
-            Some(script) => script.clone(),
-            None => order.run.command.clone().into_bytes(),
-        };
+        let has_authorities =
+            !self.authorities.is_empty() && order.run.network != StepNetwork::None;
+        if has_authorities || order.run.container.is_some() {
+            spec.tmpfs.push(TmpfsMount {
+                target: OWN_FILES.into(),
+                mode: 0o755,
+                size_bytes: OWN_FILES_BYTES,
+            });
+        }
+        if has_authorities {
+            self.authorities.provide(&mut spec, view, OWN_FILES);
+        }
         spec.secrets.push(SecretFile {
-            target: SCRIPT.into(),
+            target: script_path(order).into(),
             mode: 0o500,
-            data: script,
+            data: script_text(order),
         });
         spec.secrets.extend(order.found.files.iter().cloned());
         spec.binds.extend(order.found.binds.iter().cloned());
         Ok(spec)
     }
+}
+
+/// Applies the `user`, `env` and `workdir` of earlier steps.
+fn apply_settings(spec: &mut SandboxSpec, order: StepCommand<'_>) -> Result<(), CopyError> {
+    spec.env
+        .insert("DEBIAN_FRONTEND".to_owned(), "noninteractive".to_owned());
+    if let Some(user) = &order.state.user {
+        let account = account::find(order.below, user)?;
+        (spec.uid, spec.gid) = (account.uid, account.gid);
+        spec.env.insert("HOME".to_owned(), account.home);
+    }
+    spec.env.extend(order.state.env.clone());
+    if !enters_by_shell(order) {
+        spec.cwd = PathBuf::from(&order.state.workdir);
+        spec.creates_cwd = true;
+    }
+    Ok(())
+}
+
+/// The step's cache directories. Those of `caches` belong to the step's user.
+fn cache_mounts(order: StepCommand<'_>) -> Result<Vec<CacheMount<'_>>, CopyError> {
+    let mut access = MountAccess::ROOT_FOLDER;
+    if let Some(user) = &order.state.user
+        && !order.run.caches.is_empty()
+    {
+        let account = account::find(order.below, user)?;
+        (access.uid, access.gid) = (account.uid, account.gid);
+    }
+    let listed = order.run.caches.iter().map(|path| CacheMount {
+        access,
+        ..CacheMount::at(path)
+    });
+    let mounted = order
+        .run
+        .mounts()
+        .iter()
+        .filter_map(|mount| match &mount.kind {
+            ContainerMountKind::Cache {
+                id,
+                access,
+                read_only,
+            } => Some(CacheMount {
+                id,
+                target: &mount.target,
+                access: *access,
+                is_writable: !read_only,
+            }),
+            _ => None,
+        });
+    Ok(listed.chain(mounted).collect())
+}
+
+fn workdir(order: StepCommand<'_>) -> &str {
+    match &order.run.container {
+        Some(process) => &process.workdir,
+        None => &order.state.workdir,
+    }
+}
+
+fn has_shell(order: StepCommand<'_>) -> bool {
+    LayerView(order.below).follow("/bin/sh").is_some()
+}
+
+/// Whether the image's shell enters the working directory. Otherwise the sandbox does.
+fn enters_by_shell(order: StepCommand<'_>) -> bool {
+    let is_direct = order.run.container.is_some() || !order.run.exec.is_empty();
+    !is_direct && order.state.workdir != "/" && has_shell(order)
+}
+
+fn script_path(order: StepCommand<'_>) -> &'static str {
+    match order.run.container {
+        Some(_) => CONTAINER_SCRIPT,
+        None => SCRIPT,
+    }
+}
+
+/// The step's commands. Those of `exec` are written only for a debug shell.
+fn script_text(order: StepCommand<'_>) -> Vec<u8> {
+    match &order.found.script {
+        Some(script) => script.clone(),
+        None if order.run.exec.is_empty() => order.run.command.clone().into_bytes(),
+        None => {
+            let quote = |word: &String| format!("'{}'", word.replace('\'', r"'\''"));
+            let words: Vec<String> = order.run.exec.iter().map(quote).collect();
+            words.join(" ").into_bytes()
+        }
+    }
+}
+
+/// Whether a sandbox could not be set up because of a path or an id that the step names.
+fn is_path_error(err: &oast_sandbox::SandboxError) -> bool {
+    const CALLS: [&str; 9] = [
+        "chdir to the working directory",
+        "create in the sandbox",
+        "create the working directory",
+        "mkdir in the sandbox",
+        "move_mount",
+        "setgroups",
+        "setresgid",
+        "setresuid",
+        "write secret",
+    ];
+    const CAUSES: [i32; 5] = [
+        libc::EEXIST,
+        libc::EINVAL,
+        libc::EISDIR,
+        libc::ENOTDIR,
+        libc::EROFS,
+    ];
+    matches!(err, oast_sandbox::SandboxError::Setup(fault) if CALLS.contains(&fault.call.as_str()) && CAUSES.contains(&fault.errno))
 }
 
 /// Describes a program that found no service, in one sentence.
@@ -420,7 +584,10 @@ fn is_program_error(err: &oast_sandbox::SandboxError) -> bool {
 
 /// The interpreter that the first line of a step's own script names, with its arguments.
 fn interpreter<'a>(order: StepCommand<'a>) -> Option<&'a str> {
-    let script = order.found.script.as_deref()?;
+    let script = match &order.run.container {
+        Some(_) => order.run.command.as_bytes(),
+        None => order.found.script.as_deref()?,
+    };
     let line = script
         .strip_prefix(b"#!")?
         .split(|byte| *byte == b'\n')
@@ -433,11 +600,18 @@ fn interpreter<'a>(order: StepCommand<'a>) -> Option<&'a str> {
 /// missing file, without naming the right one.
 fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError> {
     let line = interpreter(order);
-    let program = line.unwrap_or(&order.run.shell);
-    let program = program.split_whitespace().next().unwrap_or_default();
+    let program = match order.run.exec.first() {
+        Some(program) => program.as_str(),
+        None => {
+            let mut words = line.unwrap_or(&order.run.shell).split_whitespace();
+            words.next().unwrap_or_default()
+        }
+    };
     // Paths that are mounted or created with the sandbox are not in any layer.
     let is_beside = |place: &Path| Path::new(program).starts_with(place);
-    let mut beside = order.found.binds.iter().map(|bind| bind.target.as_path());
+    let mounted = order.run.mounts().iter();
+    let binds = order.found.binds.iter().map(|bind| bind.target.as_path());
+    let mut beside = binds.chain(mounted.map(|mount| Path::new(&mount.target)));
     let ours = ["/run", "/tmp", "/proc", "/dev"];
     if !program.starts_with('/')
         || beside.any(is_beside)
@@ -448,29 +622,38 @@ fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError> {
     }
     let script = order.run.script.as_deref().unwrap_or("its script");
     let why = match line {
+        _ if !order.run.exec.is_empty() => format!("the image has no {program}"),
         Some(line) => format!("{script} begins with `#!{line}`, and the image has no {program}"),
         None => format!(
             "it is run by `{}`, and the image has no {program}",
             order.run.shell
         ),
     };
+    let other_way = match (program, &order.run.container) {
+        ("/bin/sh", Some(_)) => r#", or start a program directly with `RUN ["program"]`"#,
+        ("/bin/sh", None) => ", or start a program directly with `run: { exec: [program] }`",
+        _ => "",
+    };
     Err(AttemptError::failed(format!(
-        "{}: {why}; install it in a step before",
+        "{}: {why}; install it in a step before{other_way}",
         order.label
     )))
 }
 
 /// The step's program with its arguments, in the working folder.
 fn argv(order: StepCommand<'_>) -> Vec<String> {
+    if !order.run.exec.is_empty() {
+        return order.run.exec.clone();
+    }
     let mut argv: Vec<String> = Vec::new();
-    if order.state.workdir != "/" {
+    if enters_by_shell(order) {
         argv.extend(["/bin/sh", "-c", ENTER, "oast"].map(str::to_owned));
         argv.push(order.state.workdir.clone());
     }
     if interpreter(order).is_none() {
         argv.extend(order.run.shell.split_whitespace().map(str::to_owned));
     }
-    argv.push(SCRIPT.to_owned());
+    argv.push(script_path(order).to_owned());
     argv.extend(order.run.args.iter().cloned());
     argv
 }
@@ -500,10 +683,11 @@ fn imitate_machine(spec: &mut SandboxSpec) {
 /// Gives the step one of its secrets.
 fn inject_secret(
     attempt: &TaskAttempt,
-    label: &StepLabel,
+    order: StepCommand<'_>,
     wanted: &SecretUse,
     spec: &mut SandboxSpec,
 ) -> Result<(), AttemptError> {
+    let label = order.label;
     let Some(value) = attempt.secrets.0.get(wanted.name.as_str()) else {
         return Err(AttemptError::failed(format!(
             "{label} needs the secret {}, which team {} does not have for the steps of this run; `oast secret set` sets it, and `oast secret list` shows which branches and pipelines get it and which secrets are for repositories only",
@@ -513,6 +697,17 @@ fn inject_secret(
     match &wanted.delivery {
         SecretDelivery::Env(name) => {
             spec.env.insert(name.clone(), value.clone());
+        }
+        SecretDelivery::File(_) if order.run.container.is_some() => {
+            for mount in order.run.mounts() {
+                if let ContainerMountKind::Secret { name, access } = &mount.kind
+                    && *name == wanted.name
+                {
+                    let data = value.clone().into_bytes();
+                    spec.placed
+                        .push(container::placed_file(&mount.target, *access, data));
+                }
+            }
         }
         SecretDelivery::File(name) => {
             spec.env

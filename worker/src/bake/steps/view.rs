@@ -1,6 +1,5 @@
 //! The layers below a step as one file system, read without mounting it.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read};
 
@@ -10,7 +9,7 @@ use oast_disk::layer::{LayerEntry, LayerNode, UnpackedLayer};
 use super::copy::CopyError;
 
 /// Maximum links followed to resolve one path, as in the kernel.
-const LINKS_MAX: u32 = 40;
+pub(super) const LINKS_MAX: u32 = 40;
 /// Maximum size of the account files and of the file with the system's name.
 const TEXT_MAX: u64 = 4 << 20;
 /// A file that SELinux systems check for at boot.
@@ -85,32 +84,30 @@ impl<'a> LayerView<'a> {
 
     /// The entry that a path finally resolves to, following a link in its last component too.
     pub fn follow(self, path: &str) -> Option<&'a LayerEntry> {
+        let (_, entry) = self.at(&self.real_path(path).ok()?)?;
+        Some(entry)
+    }
+
+    /// The path without any symbolic link, whether or not it exists.
+    pub fn real_path(self, path: &str) -> Result<String, CopyError> {
         let mut path = path.trim_matches('/').to_owned();
         for _ in 0..LINKS_MAX {
             let (folder, name) = path.rsplit_once('/').unwrap_or(("", &path));
-            let folder = self.resolve(folder).ok()?;
-            let (_, entry) = self.at(&join(&folder, name))?;
-            let LayerNode::Symlink { target } = &entry.node else {
-                return Some(entry);
+            if matches!(name, "" | "." | "..") {
+                break;
+            }
+            let folder = self.resolve(folder)?;
+            let here = join(&folder, name);
+            let Some(LayerNode::Symlink { target }) = self.at(&here).map(|(_, entry)| &entry.node)
+            else {
+                return Ok(here);
             };
             path = match target.strip_prefix('/') {
                 Some(absolute) => absolute.to_owned(),
                 None => join(&folder, target),
             };
         }
-        None
-    }
-
-    /// Every path that any layer has at or under a path. [`LayerView::at`] gives the effective
-    /// entry.
-    pub fn under(self, path: &str) -> BTreeSet<&'a str> {
-        let entries = self.0.iter().flat_map(|layer| layer.index.entries());
-        let inside = entries.filter_map(|entry| {
-            let rest = entry.path.strip_prefix(path)?;
-            let below = path.is_empty() || rest.is_empty() || rest.starts_with('/');
-            below.then_some(entry.path.as_str())
-        });
-        inside.collect()
+        self.resolve(&path)
     }
 
     pub fn is_folder(self, path: &str) -> Result<bool, CopyError> {

@@ -1,4 +1,5 @@
-use std::os::unix::fs::MetadataExt;
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use oast_artifacts::Digest;
 use oast_disk::acl::{ACCESS, DEFAULT, PosixAcl};
@@ -6,6 +7,8 @@ use oast_disk::layer::{PackOptions, pack, unpack};
 use rustix::fs::lgetxattr;
 
 use super::*;
+
+mod selections;
 
 const CAPABILITY: &str = "security.capability";
 /// `cap_net_bind_service=ep`, as `setcap` writes it.

@@ -1,0 +1,111 @@
+//! Selects the files of `COPY` and `ADD`, by the rules of Docker's BuildKit.
+
+use std::collections::BTreeSet;
+
+use oast_dockerfile::{PathPatterns, has_wildcard, matches_name};
+use oast_model::pipeline::{CopyFiles, DockerCopy, DockerSource};
+
+use super::CopyError;
+use super::select::{SelectedPart, Selection, clean, last_name, missing, subtree};
+use super::source::{SourceFiles, SourceNode};
+use crate::bake::steps::view::join;
+
+pub(super) fn select<'a>(
+    copy: &CopyFiles,
+    rules: &'a DockerCopy,
+    files: &SourceFiles<'a>,
+) -> Result<Selection<'a>, CopyError> {
+    let exclude = PathPatterns::new(&rules.exclude).map_err(CopyError::Selection)?;
+    let mut parts: Vec<SelectedPart<'a>> = Vec::new();
+    if rules.sources.is_empty() {
+        parts.push(vec![(String::new(), SourceNode::Folder(None))]);
+    }
+    for source in &rules.sources {
+        let written = match source {
+            DockerSource::Inline { name, content } => {
+                parts.push(vec![(name.clone(), SourceNode::Inline(content))]);
+                continue;
+            }
+            DockerSource::Path(written) => written,
+        };
+        let (root, pattern) = match written.split_once("/./") {
+            Some((root, pattern)) if rules.parents => (clean(root), clean(pattern)),
+            _ => (String::new(), clean(written)),
+        };
+        let found = expand(files, &root, &pattern, rules.parents);
+        // A wildcard may match nothing, which is how Dockerfiles copy optional files.
+        if found.is_empty() && !has_wildcard(&pattern) {
+            return Err(missing(copy, files, written));
+        }
+        for path in found {
+            let whole = join(&root, &path);
+            let followed = files.follow(&whole);
+            let Some((real, node)) = followed.or_else(|| files.follow_parents(&whole)) else {
+                continue;
+            };
+            let name = match (rules.parents, node.is_folder()) {
+                (true, _) => path.as_str(),
+                (false, true) => "",
+                (false, false) => last_name(&path),
+            };
+            let mut part = parents(files, &root, name);
+            part.extend(subtree(files, &real, node, name));
+            part.retain(|(path, _)| path.is_empty() || !exclude.matches(path));
+            if !part.is_empty() {
+                parts.push(part);
+            }
+        }
+    }
+    let is_single_file = !rules.parents && matches!(&parts[..], [part] if is_one_file(part));
+    Ok(Selection {
+        parts,
+        is_single_file,
+    })
+}
+
+/// Whether a source is a file and not a directory.
+pub(super) fn is_one_file(part: &[(String, SourceNode<'_>)]) -> bool {
+    matches!(part, [(_, node)] if !node.is_folder())
+}
+
+/// The directories above `path`, which `--parents` copies with their metadata.
+fn parents<'a>(files: &SourceFiles<'a>, root: &str, path: &str) -> SelectedPart<'a> {
+    let ends = path.match_indices('/');
+    let found = ends.filter_map(|(end, _)| {
+        let (_, node) = files.follow(&join(root, &path[..end]))?;
+        Some((path[..end].to_owned(), node))
+    });
+    found.collect()
+}
+
+/// The existing paths below `root` that a pattern names. With `has_globstar`, `**` stands for any
+/// number of directories.
+fn expand(
+    files: &SourceFiles<'_>,
+    root: &str,
+    pattern: &str,
+    has_globstar: bool,
+) -> BTreeSet<String> {
+    let mut found = BTreeSet::from([String::new()]);
+    for component in pattern.split('/').filter(|part| !part.is_empty()) {
+        let mut next = BTreeSet::new();
+        for path in &found {
+            let Some((folder, _)) = files.follow(&join(root, path)) else {
+                continue;
+            };
+            if component == "**" && has_globstar {
+                next.insert(path.clone());
+                let folders = files.below(&folder).filter(|(_, node)| node.is_folder());
+                next.extend(folders.map(|(inner, _)| join(path, inner)));
+            } else if has_wildcard(component) {
+                let names = files.names_in(&folder).into_iter();
+                let names = names.filter(|name| matches_name(component, name));
+                next.extend(names.map(|name| join(path, name)));
+            } else if files.get(&join(&folder, component)).is_some() {
+                next.insert(join(path, component));
+            }
+        }
+        found = next;
+    }
+    found
+}

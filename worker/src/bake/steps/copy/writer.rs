@@ -1,0 +1,301 @@
+//! Writes the entries of a copy into an upper directory.
+//!
+//! Paths are resolved in the layers below, and every directory of the upper is created here. So no
+//! write follows a symbolic link on this machine, not even one that the same copy has written.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+use std::time::{Duration, SystemTime};
+
+use camino::{Utf8Path, Utf8PathBuf};
+use oast_disk::layer::{LayerEntry, LayerNode, Xattr, host_value, time};
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, lsetxattr, mknodat};
+
+use super::{CopyError, CopyRequest, io_error};
+use crate::bake::steps::view::{LayerView, join};
+
+/// A user and a group inside the image.
+pub(super) type Owner = (u32, u32);
+
+/// One entry to be added to the image.
+pub(super) enum CopyItem<'a> {
+    /// A directory, with its metadata if it comes from a layer.
+    Folder(Option<&'a LayerEntry>),
+    Symlink(&'a str),
+    File(FileContent<'a>, FileMetadata<'a>),
+    /// Another name of the file that was written to this path on this machine.
+    HardLink(&'a Utf8Path),
+    /// A named pipe with this mode.
+    Fifo(u32),
+}
+
+/// Where a file's bytes come from.
+pub(super) enum FileContent<'a> {
+    /// A temporary file, which is moved.
+    Moved(&'a Utf8Path),
+    /// A file that must not change.
+    Copied(&'a Utf8Path),
+    Text(&'a str),
+}
+
+/// The metadata of a file or directory, apart from its owner.
+#[derive(Clone, Copy)]
+pub(super) struct FileMetadata<'a> {
+    mode: u32,
+    time: Duration,
+    xattrs: &'a [Xattr],
+}
+
+impl<'a> FileMetadata<'a> {
+    pub fn of(entry: &'a LayerEntry) -> Self {
+        let seconds = u64::try_from(entry.mtime).unwrap_or(0);
+        FileMetadata {
+            mode: entry.mode,
+            time: Duration::new(seconds, entry.mtime_nanos.min(999_999_999)),
+            xattrs: &entry.xattrs,
+        }
+    }
+
+    /// For a file without a timestamp, which gets one from the first bytes of its digest.
+    pub fn from_content(mode: u32, digest: [u8; 3]) -> Self {
+        FileMetadata {
+            mode,
+            time: Duration::from_secs(time::of(digest).unsigned_abs()),
+            xattrs: &[],
+        }
+    }
+}
+
+/// What a directory gets once its entries are written. They would change its time, and inherit its
+/// default ACL.
+struct FolderMetadata {
+    owner: Owner,
+    mode: u32,
+    time: Duration,
+    xattrs: Vec<Xattr>,
+}
+
+pub(super) struct CopyWriter<'a> {
+    request: CopyRequest<'a>,
+    view: LayerView<'a>,
+    /// The owner that the step names, or root.
+    pub owner: Owner,
+    /// The directories of the upper.
+    folders: BTreeMap<String, FolderMetadata>,
+}
+
+impl<'a> CopyWriter<'a> {
+    /// Creates the upper directory.
+    pub fn new(request: CopyRequest<'a>, owner: Owner) -> Result<Self, CopyError> {
+        let mut writer = CopyWriter {
+            request,
+            view: LayerView(request.below),
+            owner,
+            folders: BTreeMap::new(),
+        };
+        writer.ensure_folder("", None)?;
+        Ok(writer)
+    }
+
+    /// The destination of a single file with this name: inside `to` if that is a directory, or else
+    /// `to` itself.
+    pub fn destination_of(&self, name: &str) -> Result<String, CopyError> {
+        let to = self.request.copy.to.trim_matches('/');
+        if self.request.copy.to.ends_with('/') || self.view.is_folder(to)? {
+            return Ok(join(to, name));
+        }
+        Ok(to.to_owned())
+    }
+
+    /// The destination of a path below `to`.
+    pub fn below_target(&self, path: &str) -> String {
+        let to = self.request.copy.to.trim_matches('/');
+        match path {
+            "" => to.to_owned(),
+            _ => join(to, path),
+        }
+    }
+
+    /// Writes one entry, in place of an earlier one of this copy. Returns its path on this machine.
+    pub fn write(
+        &mut self,
+        target: &str,
+        item: CopyItem<'_>,
+        owner: Owner,
+    ) -> Result<Utf8PathBuf, CopyError> {
+        if let CopyItem::Folder(like) = item {
+            let folder = self.view.resolve(target)?;
+            self.ensure_folder(&folder, like)?;
+            return Ok(self.request.upper.join(folder));
+        }
+        let (folder, name) = target.rsplit_once('/').unwrap_or(("", target));
+        let folder = self.view.resolve(folder)?;
+        self.ensure_folder(&folder, None)?;
+        let inner = join(&folder, name);
+        let below = self.view.at(&inner).map(|(_, entry)| &entry.node);
+        if matches!(below, Some(LayerNode::Folder { .. })) || self.folders.contains_key(&inner) {
+            return Err(CopyError::Path {
+                path: format!("/{inner}"),
+                why: "is a folder, and a file is copied there".to_owned(),
+            });
+        }
+        let path = self.request.upper.join(&inner);
+        match fs::remove_file(&path) {
+            Err(err) if err.kind() != io::ErrorKind::NotFound => {
+                return Err(io_error("replace", &path)(err));
+            }
+            _ => {}
+        }
+        let mode = self.request.copy.mode;
+        match item {
+            CopyItem::Folder(_) => {}
+            CopyItem::Symlink(target) => {
+                symlink(target, &path).map_err(io_error("link", &path))?;
+                self.set_owner(&path, owner)?;
+            }
+            CopyItem::HardLink(first) => {
+                fs::hard_link(first, &path).map_err(io_error("link", &path))?;
+            }
+            CopyItem::Fifo(own) => {
+                mknodat(CWD, path.as_std_path(), FileType::Fifo, Mode::empty(), 0)
+                    .map_err(|errno| io_error("create", &path)(errno.into()))?;
+                self.set_owner(&path, owner)?;
+                set_mode(&path, mode.unwrap_or(own))?;
+            }
+            CopyItem::File(content, mut metadata) => {
+                let written = match content {
+                    FileContent::Moved(from) => fs::rename(from, &path),
+                    FileContent::Copied(from) => fs::copy(from, &path).map(drop),
+                    FileContent::Text(text) => fs::write(&path, text),
+                };
+                written.map_err(io_error("write", &path))?;
+                metadata.mode = mode.unwrap_or(metadata.mode);
+                self.set_metadata(&path, owner, metadata)?;
+            }
+        }
+        Ok(path)
+    }
+
+    /// Writes a directory that takes its source's metadata even if the image has it, as in Docker.
+    pub fn replace_folder(
+        &mut self,
+        target: &str,
+        like: Option<&LayerEntry>,
+        owner: Owner,
+    ) -> Result<(), CopyError> {
+        let folder = self.view.resolve(target)?;
+        self.ensure_folder(&folder, like)?;
+        let own = like.map_or(0o755, |like| like.mode);
+        let mode = self.request.copy.mode.unwrap_or(own);
+        if let Some(metadata) = self.folders.get_mut(&folder) {
+            (metadata.owner, metadata.mode) = (owner, mode);
+        }
+        Ok(())
+    }
+
+    /// Sets the directories' metadata, deepest first.
+    pub fn finish(self) -> Result<(), CopyError> {
+        for (path, folder) in self.folders.iter().rev() {
+            let metadata = FileMetadata {
+                mode: folder.mode,
+                time: folder.time,
+                xattrs: &folder.xattrs,
+            };
+            self.set_metadata(&self.on_disk(path), folder.owner, metadata)?;
+        }
+        Ok(())
+    }
+
+    fn on_disk(&self, path: &str) -> Utf8PathBuf {
+        match path {
+            "" => self.request.upper.to_owned(),
+            _ => self.request.upper.join(path),
+        }
+    }
+
+    /// Creates a directory (with links resolved) and its parents, with the metadata from the layers
+    /// below. A new directory takes the metadata of `like`, if it comes from a layer.
+    fn ensure_folder(&mut self, path: &str, like: Option<&LayerEntry>) -> Result<(), CopyError> {
+        if self.folders.contains_key(path) {
+            return Ok(());
+        }
+        if !path.is_empty() {
+            self.ensure_folder(path.rsplit_once('/').map_or("", |(above, _)| above), None)?;
+        }
+        let on_disk = self.on_disk(path);
+        match fs::create_dir(&on_disk) {
+            Err(err) if err.kind() == io::ErrorKind::AlreadyExists && !path.is_empty() => {
+                return Err(CopyError::Path {
+                    path: format!("/{path}"),
+                    why: "is copied both as a file or link and as a folder".to_owned(),
+                });
+            }
+            made => made.map_err(io_error("make", &on_disk))?,
+        }
+        let known = self.view.at(path).map(|(_, entry)| entry);
+        let fixed_time = Duration::from_secs(oast_artifacts::FIXED_TIME.unsigned_abs());
+        let (owner, mode, time) = match known {
+            Some(entry) => (
+                (entry.uid, entry.gid),
+                entry.mode,
+                FileMetadata::of(entry).time,
+            ),
+            None if path.is_empty() => ((0, 0), 0o755, fixed_time),
+            None => (self.owner, self.new_folder_mode(like), fixed_time),
+        };
+        let xattrs = known.or(like).map(|entry| entry.xattrs.clone());
+        let metadata = FolderMetadata {
+            owner,
+            mode,
+            time,
+            xattrs: xattrs.unwrap_or_default(),
+        };
+        self.folders.insert(path.to_owned(), metadata);
+        Ok(())
+    }
+
+    fn new_folder_mode(&self, like: Option<&LayerEntry>) -> u32 {
+        match self.request.copy.mode {
+            _ if self.request.copy.docker.is_some() => 0o755,
+            // Add `x` wherever `r` is set.
+            Some(mode) => mode & 0o777 | (mode & 0o444) >> 2,
+            None => like.map_or(0o755, |like| like.mode),
+        }
+    }
+
+    fn set_owner(&self, path: &Utf8Path, (uid, gid): Owner) -> Result<(), CopyError> {
+        let base = self.request.host_base;
+        lchown(path, Some(base + uid), Some(base + gid))
+            .map_err(io_error("change the owner of", path))
+    }
+
+    fn set_metadata(
+        &self,
+        path: &Utf8Path,
+        owner: Owner,
+        metadata: FileMetadata<'_>,
+    ) -> Result<(), CopyError> {
+        // The owner comes first, because changing it clears set-id bits and capabilities.
+        self.set_owner(path, owner)?;
+        for xattr in metadata.xattrs {
+            let value = host_value(xattr, self.request.host_base);
+            let name = xattr.name.as_str();
+            lsetxattr(path.as_std_path(), name, &value, XattrFlags::empty())
+                .map_err(|errno| io_error("set an extended attribute of", path)(errno.into()))?;
+        }
+        // An ACL sets the mode too. Afterwards, the step's mode limits its entries.
+        set_mode(path, metadata.mode)?;
+        let time = SystemTime::UNIX_EPOCH + metadata.time;
+        let times = fs::FileTimes::new().set_modified(time).set_accessed(time);
+        fs::File::open(path)
+            .and_then(|file| file.set_times(times))
+            .map_err(io_error("set the time of", path))
+    }
+}
+
+fn set_mode(path: &Utf8Path, mode: u32) -> Result<(), CopyError> {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))
+        .map_err(io_error("set the mode of", path))
+}
