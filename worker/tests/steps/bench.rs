@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, bail, ensure};
+use base64::Engine as _;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::{RunId, Seq};
@@ -62,9 +63,15 @@ impl Bench {
         let hosts = ["127.0.0.1", "localhost", "127.1"].map(|host| format!("\"{host}:{port}\""));
         farm.more = format!(
             // All the images of these scenarios would need 14 GB.
-            "[bake]\nlayer_cache = \"3GiB\"\nproxy_allow = [{}]\n",
+            "[bake]\nlayer_cache = \"3GiB\"\nproxy_allow = [{}]\nauthorities = [\"{root}/company.crt\"]\n",
             hosts.join(", ")
         );
+        let authority = rcgen::generate_simple_self_signed(["company".to_owned()])?;
+        let digits = base64::engine::general_purpose::STANDARD.encode(authority.cert.der());
+        fs::write(
+            root.join("company.crt"),
+            format!("-----BEGIN CERTIFICATE-----\n{digits}\n-----END CERTIFICATE-----\n"),
+        )?;
         farm.source = format!("policy_file = \"{root}/policies.yaml\"\n");
         fs::write(root.join("policies.yaml"), NO_STEPS)?;
         share_package_cache(root)?;

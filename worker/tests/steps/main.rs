@@ -25,6 +25,7 @@ mod installer;
 #[expect(dead_code, reason = "other tests use the rest")]
 mod leader;
 mod leaks;
+mod roots;
 mod settings;
 mod shared;
 mod software;
@@ -103,6 +104,10 @@ async fn all() -> Result<()> {
         bases::an_oci_image_of_the_web_is_a_base,
         bases::an_image_is_a_base_and_a_source_of_copies,
         bases::a_layer_is_put_only_on_the_one_that_it_was_made_over,
+        roots::an_equal_result_of_a_stage_keeps_later_layers,
+        roots::programs_run_in_a_root_without_a_shell,
+        roots::a_user_has_its_streams_caches_and_the_workers_authorities,
+        roots::a_dockerfiles_step_leaves_nothing_of_its_sandbox,
         shared::a_layer_that_another_worker_makes_is_waited_for,
         shared::a_revoked_layer_is_taken_by_nobody,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,

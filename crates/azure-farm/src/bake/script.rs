@@ -460,6 +460,21 @@ mod tests {
     }
 
     #[test]
+    fn the_arguments_of_exec_reach_the_program_unchanged() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let run = RunStep {
+            exec: ["printf", "<%s>", "it's $HOME", "*"]
+                .map(str::to_owned)
+                .to_vec(),
+            ..RunStep::new("")
+        };
+        let script = render_step(&StepAction::Run(run), &state(), OsFamily::Linux);
+        let (status, said) = played(&script, folder.path());
+        assert_eq!(status, 0, "{said}");
+        assert!(said.contains("<it's $HOME><*>"), "{said}");
+    }
+
+    #[test]
     fn files_land_where_the_other_engine_puts_them() {
         let folder = tempfile::tempdir().expect("a folder");
         let files = folder.path().join("run/oast/files/site");

@@ -275,6 +275,27 @@ async fn a_cancelled_bake_leaves_no_machine_behind() {
 }
 
 #[tokio::test]
+async fn the_worker_selects_the_files_of_a_glob_for_the_machine() {
+    let stage = Stage::new();
+    let farm = Farm::new(&stage).await;
+    let more = json!({"subnet": network(&farm).await});
+    let (worker, _) = farm.worker_with(i64::MAX, Death::Before, more);
+    let copying = |glob: &str| {
+        let mut asked = request(&stage, OsFamily::Linux, "echo last");
+        asked.bake.steps[2] = BakeStep::new(StepAction::Copy(CopyFiles::new(glob, "/srv/www")));
+        asked
+    };
+
+    let failure = farm.bake(&worker, 1, &copying("site/*.css")).await;
+    let failure = format!("{:?}", failure.expect_err("no match"));
+    assert!(failure.contains("site holds index.html"), "{failure}");
+
+    let baked = farm.bake(&worker, 2, &copying("site/*.html")).await;
+    baked.expect("baked");
+    assert_eq!(farm.runs("from='/run/oast/files/.oast-copy-2'"), 1);
+}
+
+#[tokio::test]
 async fn only_the_last_step_runs_again_when_only_it_has_changed() {
     let stage = Stage::new();
     let farm = Farm::new(&stage).await;

@@ -237,7 +237,7 @@ pub(super) struct CopyKeys {
     #[key(
         PathsFormat::new(false),
         required_if = !map.has("url"),
-        read = read_paths(map.node.get("image").or(map.node.get("stage")).is_some()),
+        read = read_paths(["image", "stage"].iter().any(|key| map.node.get(key).is_some())),
         visit = visit_paths(image.is_some() || stage.is_some()),
     )]
     from: Option<CopyPaths>,
