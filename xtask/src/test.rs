@@ -190,7 +190,8 @@ pub fn azurite(workspace: &CargoWorkspace) -> Result<PathBuf> {
 /// Only installs what the suites of all tiers need. Returns true if nothing is missing.
 pub fn needs(workspace: &CargoWorkspace) -> Result<bool> {
     let mut is_complete = needs::provide(needs::ALL)?.is_empty();
-    for suite in &SuiteTable::read(workspace)?.suites {
+    for mut suite in SuiteTable::read(workspace)?.suites {
+        needs::expand(&mut suite.needs);
         is_complete &= suite.provide_tools(workspace).is_complete;
     }
     Ok(is_complete)

@@ -86,6 +86,12 @@ impl BlockingHttpResponse {
         &self.response.headers
     }
 
+    /// Whether a redirect led to another origin.
+    #[must_use]
+    pub fn is_foreign(&self) -> bool {
+        self.response.is_foreign
+    }
+
     /// See [`HttpResponse::bytes`].
     ///
     /// # Errors

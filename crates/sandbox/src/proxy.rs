@@ -132,6 +132,17 @@ impl EgressProxy {
         self
     }
 
+    /// The same proxy with further exceptions from its policy.
+    #[must_use]
+    pub fn allowing(&self, destinations: Vec<ProxyDestination>) -> Self {
+        let mut policy = EgressPolicy::clone(&self.policy);
+        policy.allow.extend(destinations);
+        Self {
+            policy: Arc::new(policy),
+            ..self.clone()
+        }
+    }
+
     /// Serves the listening socket of one sandbox.
     ///
     /// # Errors

@@ -153,6 +153,27 @@ pub const PACKER: SuiteRequirement = SuiteRequirement {
     why: "judges how its expressions are evaluated here",
 };
 
+pub const SKOPEO: SuiteRequirement = SuiteRequirement {
+    what: "skopeo",
+    package: "skopeo",
+    why: "pushes container images, and judges how they are pulled",
+};
+pub const HTPASSWD: SuiteRequirement = SuiteRequirement {
+    what: "htpasswd",
+    package: "apache2-utils",
+    why: "hashes the password of a container registry",
+};
+pub const BUSYBOX: SuiteRequirement = SuiteRequirement {
+    what: "/usr/share/doc/busybox-static/copyright",
+    package: "busybox-static",
+    why: "is the system of small container images",
+};
+pub const MUSL: SuiteRequirement = SuiteRequirement {
+    what: "musl-gcc",
+    package: "musl-tools",
+    why: "builds the stand-in for Alpine",
+};
+
 impl SuiteRequirement {
     fn present(&self) -> bool {
         match self.what.starts_with('/') {
@@ -186,10 +207,26 @@ pub const ALL: &[&SuiteRequirement] = &[
     &SHLIBDEPS,
     &OPENSSL,
     &TINYPROXY,
+    &SKOPEO,
+    &HTPASSWD,
+    &BUSYBOX,
+    &MUSL,
     &POSTGRESQL,
     &MARIADB,
     &MARIADB_CLIENT,
 ];
+
+/// The name in `needs` for everything that `oast_registry::testing` uses.
+pub const REGISTRY: &str = "registry";
+
+/// Replaces [`REGISTRY`] with its packages.
+pub fn expand(names: &mut Vec<String>) {
+    if let Some(index) = names.iter().position(|name| name == REGISTRY) {
+        "docker-registry".clone_into(&mut names[index]);
+        let packages = [&SKOPEO, &HTPASSWD, &OPENSSL, &BUSYBOX, &MUSL];
+        names.extend(packages.map(|need| need.package.to_owned()));
+    }
+}
 
 /// The requirement that this Debian package provides.
 pub fn package(name: &str) -> Option<&'static SuiteRequirement> {

@@ -70,6 +70,7 @@ impl TestOptions {
             suite.sample.take_if(|_| self.is_full);
             let mut suite = suite.into_sample();
             suite.needs.extend(table.needs.iter().cloned());
+            super::needs::expand(&mut suite.needs);
             suite
         });
         Ok(suites.collect())

@@ -10,7 +10,7 @@ use super::compile::cargo_for_tests;
 use super::counts::TestCounts;
 use super::process::{self, CpuPriority};
 use super::table::{SuiteKind, SuiteLoad, TestSuite};
-use super::unpacked::{self, PROMETHEUS};
+use super::unpacked;
 use super::{judges, needs, quickstart};
 use crate::command::{cargo, output};
 use crate::workspace::CargoWorkspace;
@@ -27,7 +27,8 @@ const OWN_PACKAGE: &str = "oast.deb";
 pub fn is_known_requirement(name: &str) -> bool {
     needs::package(name).is_some()
         || judges::checker(name).is_some()
-        || [PROMETHEUS.package, OWN_PACKAGE].contains(&name)
+        || unpacked::tool(name).is_some()
+        || [needs::REGISTRY, OWN_PACKAGE].contains(&name)
 }
 
 /// The third-party programs that a suite uses from the target directory.
@@ -50,11 +51,10 @@ impl TestSuite {
                     checker.variable,
                     judges::provide(workspace, checker).map(Some),
                 ),
-                None if name == PROMETHEUS.package => (
-                    PROMETHEUS.variable,
-                    unpacked::provide(workspace, &PROMETHEUS),
-                ),
-                None => continue,
+                None => match unpacked::tool(name) {
+                    Some(tool) => (tool.variable, unpacked::provide(workspace, tool)),
+                    None => continue,
+                },
             };
             match folder {
                 Ok(folder) => tools.variables.extend(folder.map(|path| (variable, path))),

@@ -22,11 +22,25 @@ pub struct UnpackedTool {
 }
 
 /// Scrapes a live farm and evaluates every rule and dashboard.
-pub const PROMETHEUS: UnpackedTool = UnpackedTool {
+const PROMETHEUS: UnpackedTool = UnpackedTool {
     package: "prometheus",
     program: "promtool",
     variable: "OAST_PROMETHEUS",
 };
+
+/// Serves container images on loopback.
+const REGISTRY: UnpackedTool = UnpackedTool {
+    package: "docker-registry",
+    program: "docker-registry",
+    variable: "OAST_DOCKER_REGISTRY",
+};
+
+/// The tool that this Debian package provides.
+pub fn tool(package: &str) -> Option<&'static UnpackedTool> {
+    [&PROMETHEUS, &REGISTRY]
+        .into_iter()
+        .find(|tool| tool.package == package)
+}
 
 /// The folder of its programs; none when they are on PATH.
 pub fn provide(workspace: &CargoWorkspace, wanted: &UnpackedTool) -> Result<Option<PathBuf>> {

@@ -19,6 +19,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oast-guest", &["oast-guest-protocol"]),
     ("oast-guest-binary", &[]),
     ("oast-http", &["oast-daemon"]),
+    ("oast-registry", &["oast-daemon", "oast-http"]),
     (
         "oast-outbox",
         &["oast-daemon", "oast-http", "oast-proto", "oast-types"],
@@ -90,6 +91,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         "oast-worker",
         &[
             "oast-dockerfile",
+            "oast-registry",
             "oast-guest-protocol",
             "oast-http",
             "oast-server",
@@ -152,6 +154,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-tests",
         &[
+            "oast-registry",
             "oast-guest-protocol",
             "oast-local-cloud",
             "oast-sandbox",
@@ -276,9 +279,10 @@ const UNREACHABLE: [(&str, &[&str], &str); 6] = [
 ];
 
 /// Crates that an edit of the ledger must not recompile.
-const BELOW_MODEL: [&str; 4] = [
+const BELOW_MODEL: [&str; 5] = [
     "oast-daemon",
     "oast-debian",
+    "oast-registry",
     "oast-replication",
     "oast-sandbox",
 ];
