@@ -3,9 +3,10 @@
 //! A repository may have many that no pipeline needs, so only reading one is an error.
 
 use oast_artifacts::{ArtifactStore, SourceTree};
-use oast_model::pipeline::{BaseFile, BaseImage, FilePlace, Pipeline, StepAction};
+use oast_model::pipeline::{BaseFile, BaseImage, CopyFiles, FilePlace, Pipeline, StepAction};
 
 use crate::bake::steps::ansible::AnsibleConfig;
+use crate::bake::steps::copy::may_select;
 use crate::bake::steps::run::StepLabel;
 use crate::runner::AttemptError;
 use crate::tree_path::normal_path;
@@ -88,13 +89,16 @@ pub struct PipelineInput {
     pub path: String,
     /// Whether it must exist. The search paths of `ansible.cfg` need not.
     pub is_required: bool,
+    /// The copy that takes only a part of it.
+    selection: Option<CopyFiles>,
 }
 
 impl PipelineInput {
     /// Whether `path` is this input, is inside it or contains it.
     #[must_use]
     pub fn overlaps(&self, path: &str) -> bool {
-        overlap(&self.path, path)
+        let mut selection = self.selection.iter();
+        overlap(&self.path, path) && selection.all(|copy| may_select(copy, path))
     }
 }
 
@@ -111,9 +115,11 @@ pub fn pipeline_inputs(
             reader: reader.to_owned(),
             path: normal_path(path).to_owned(),
             is_required,
+            selection: None,
         }));
     };
     let bake = &pipeline.bake;
+    let mut selections = Vec::new();
     for (number, step) in bake.numbered_steps() {
         let label = StepLabel {
             number,
@@ -122,6 +128,12 @@ pub fn pipeline_inputs(
         };
         let label = label.to_string();
         add(&label, step.action.sources(), true);
+        if let StepAction::Copy(copy) = &step.action
+            && !copy.is_plain()
+            && !copy.paths().iter().any(|path| path.contains("${{"))
+        {
+            selections.push((label.clone(), copy));
+        }
         if let StepAction::Ansible(play) = &step.action
             && let Some(config) = AnsibleConfig::find(play, &read)
         {
@@ -146,6 +158,10 @@ pub fn pipeline_inputs(
         let variables = packer.var_files.iter().map(String::as_str);
         let paths = variables.chain([packer.template.as_str()]);
         add("bake.packer", paths.collect(), true);
+    }
+    for input in &mut inputs {
+        let found = selections.iter().find(|(label, _)| *label == input.reader);
+        input.selection = found.map(|(_, copy)| (*copy).clone());
     }
     inputs
 }
@@ -222,6 +238,26 @@ mod tests {
             matches!(halt, Err(AttemptError::Errored { .. })),
             "{halt:?}"
         );
+    }
+
+    #[test]
+    fn a_gap_matters_only_to_a_copy_that_could_select_it() {
+        let gaps = [TreeGap::submodule("site/theme".to_owned())];
+        for (keys, is_needed) in [
+            ("from: 'package*.json'", false),
+            ("from: 'site/*.html'", false),
+            ("from: ., exclude: [site/theme]", false),
+            ("from: site, exclude: ['th*']", false),
+            ("from: [site], exclude: [site/theme]", false),
+            ("from: [site], exclude: [theme]", true),
+            ("from: 's*'", true),
+            ("from: '**/*.css'", true),
+            ("from: 'site/theme/css/*'", true),
+        ] {
+            let steps = format!("    - copy: {{ {keys}, to: /srv }}\n");
+            let checked = check(&pipeline(&steps), &gaps, |_| None);
+            assert_eq!(checked.is_err(), is_needed, "{keys}");
+        }
     }
 
     #[test]

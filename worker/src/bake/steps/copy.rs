@@ -34,6 +34,7 @@ use oast_model::pipeline::CopyFiles;
 use oast_sandbox::isolate::ID_COUNT;
 
 pub use self::digest::{CommitSelection, digest_in_layers, select_from_commit};
+pub use self::select::may_select;
 use self::select::{commit_files, select};
 use self::source::SourceFiles;
 use self::transfer::Transfer;

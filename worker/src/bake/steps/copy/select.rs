@@ -157,6 +157,34 @@ fn check_collisions(selection: &Selection<'_>) -> Result<(), CopyError> {
     Ok(())
 }
 
+/// Whether a copy could take this path of the repository, or something in it. The path need not be in
+/// the tree.
+pub fn may_select(copy: &CopyFiles, path: &str) -> bool {
+    let exclusions: Vec<Exclusion> = copy
+        .exclude
+        .iter()
+        .map(|glob| Exclusion::new(glob))
+        .collect();
+    copy.paths().iter().any(|written| {
+        let source = clean(written);
+        let components = source.split('/').filter(|glob| !glob.is_empty());
+        let mut fixed = components
+            .take_while(|glob| *glob != "**")
+            .zip(path.split('/'));
+        if !fixed.all(|(glob, name)| glob_matches(glob, name)) {
+            return false;
+        }
+        let base = glob_base(&source);
+        let Some(inner) = path.strip_prefix(base) else {
+            return true;
+        };
+        let keeps_name = !copy.list.is_empty() && !has_wildcard(&source);
+        let name = if keeps_name { last_name(base) } else { "" };
+        let placed = clean(&join(name, inner));
+        !exclusions.iter().any(|rule| rule.covers(&placed))
+    })
+}
+
 /// One glob of `exclude`.
 struct Exclusion {
     glob: String,
