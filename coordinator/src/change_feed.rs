@@ -336,6 +336,7 @@ mod tests {
             title: "run make".into(),
             phase: StepPhase::Pending,
             stage: None,
+            started_at: None,
             reads: None,
         };
         task.steps = vec![step; steps];

@@ -9,7 +9,7 @@
 //! pipeline, lease and layers come from the ledger; the result digests come from the lease holder's
 //! report. The same bake gives the same bytes, so signing is idempotent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -28,7 +28,8 @@ use oast_model::ids::LeaseToken;
 use oast_model::ledger::Ledger;
 use oast_model::ledger::audit_chain::SealPayload;
 use oast_model::names::WorkerName;
-use oast_model::task::{RunOrigin, TaskOwner};
+use oast_model::pipeline::StageName;
+use oast_model::task::{RunOrigin, Task, TaskOwner};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -103,10 +104,21 @@ impl ProvenanceSigner {
         }
         let mut dependencies = case.dependencies;
         for (place, (address, known)) in (1..).zip(case.layers) {
-            let mut layer = self.layer(place, address, known)?;
+            let mut layer = self.layer(&format!("layer {place}"), address, known)?;
             if place <= case.shared_layers {
                 layer.annotations.remove("inputs");
             }
+            dependencies.push(layer);
+        }
+        for step in case.stage_layers {
+            let place = format!("step {}", step.number);
+            let mut layer = self.layer(&place, step.layer.manifest, Some(step.layer))?;
+            if step.is_other_image {
+                layer.annotations.remove("inputs");
+            }
+            layer
+                .annotations
+                .insert("stage".to_owned(), step.stage.into());
             dependencies.push(layer);
         }
         let statement = ProvenanceStatement::new(
@@ -123,7 +135,7 @@ impl ProvenanceSigner {
 
     fn layer(
         &self,
-        place: usize,
+        place: &str,
         address: Digest,
         known: Option<CachedLayer>,
     ) -> Result<ResourceDescriptor, ProvenanceError> {
@@ -132,7 +144,7 @@ impl ProvenanceSigner {
             serde_json::from_slice(&bytes).map_err(|_| ProvenanceError::Layer(address))?;
         let title = known.as_ref().map(|layer| layer.title.as_str());
         let mut layer = ResourceDescriptor::new(
-            &format!("layer {place}: {}", title.unwrap_or("of unknown title")),
+            &format!("{place}: {}", title.unwrap_or("of unknown title")),
             ADDRESS,
             address,
         );
@@ -176,6 +188,7 @@ pub struct BakeFacts {
     dependencies: Vec<ResourceDescriptor>,
     /// Addresses of the image's layers, the base first, with their records.
     layers: Vec<(Digest, Option<CachedLayer>)>,
+    stage_layers: Vec<StageLayer>,
     /// How many of them another team has built, whose inputs are private.
     shared_layers: usize,
     details: RunDetails,
@@ -250,7 +263,7 @@ pub fn bake_facts(
         ("cause", json!(run.cause)),
     ];
     let layers = image.layers.iter().map(|address| {
-        let mut finished = task.finished_layers();
+        let mut finished = task.finished_in(None).chain(task.finished_layers());
         (
             *address,
             finished.find(|layer| layer.manifest == *address).cloned(),
@@ -265,6 +278,7 @@ pub fn bake_facts(
             .collect(),
         dependencies,
         layers: layers.collect(),
+        stage_layers: stage_layers(task),
         shared_layers: ledger.shared_layer_count(task, image),
         details: RunDetails {
             builder: BuilderIdentity {
@@ -277,6 +291,32 @@ pub fn bake_facts(
             },
         },
     })
+}
+
+/// A layer that a step added to a stage.
+#[derive(Debug)]
+struct StageLayer {
+    number: usize,
+    stage: StageName,
+    layer: CachedLayer,
+    /// It is the top of an image, whose inputs may be another team's.
+    is_other_image: bool,
+}
+
+fn stage_layers(task: &Task) -> Vec<StageLayer> {
+    let (mut stages, mut manifests) = (BTreeSet::new(), BTreeSet::new());
+    let layers = task.steps.iter().enumerate().filter_map(|(number, step)| {
+        let (stage, layer) = (step.stage.as_ref()?, step.layer()?);
+        let is_base = stages.insert(stage);
+        // A setting repeats the layer before it, and a stage that of the stage below.
+        manifests.insert(layer.manifest).then(|| StageLayer {
+            number,
+            stage: stage.clone(),
+            layer: layer.clone(),
+            is_other_image: is_base && step.reads.is_some(),
+        })
+    });
+    layers.collect()
 }
 
 #[cfg(test)]
@@ -333,6 +373,7 @@ mod tests {
             dependencies: vec![ResourceDescriptor::new("source", "gitCommit", "ab")],
             layers,
             shared_layers: 0,
+            stage_layers: Vec::new(),
             details: RunDetails {
                 builder: BuilderIdentity {
                     id: "oast://acme".into(),

@@ -21,6 +21,7 @@ use oast_daemon::telemetry::chain;
 use oast_disk::layer::UnpackedLayer;
 use oast_disk::layer::manifest;
 use oast_model::codec::Packed as _;
+use oast_model::container::ContainerConfig;
 use oast_model::pipeline::{RunStep, StepAction};
 use oast_model::task::ShellOrder;
 use oast_proto::worker::v1 as wire;
@@ -34,6 +35,7 @@ use tonic::transport::Channel;
 use tracing::{info, warn};
 
 use crate::bake::cache::LayerCache;
+use crate::bake::inherit;
 use crate::bake::key::StepEnvironment;
 use crate::bake::steps::run::{SCRIPT, StepCommand, StepContext, StepLabel, StepMounts};
 use crate::callback::{CallSender, LONGEST, LeaderCall, send_message};
@@ -157,9 +159,9 @@ impl ShellContext {
         to: &CallSender,
         log: &TaskLog,
     ) -> Result<SandboxExit, AttemptError> {
-        let at = usize::from(order.step).checked_sub(1);
-        let step = at.and_then(|at| Some((at, order.bake.steps.get(at)?)));
-        let (at, step) = step.ok_or_else(|| AttemptError::failed("the bake has no such step"))?;
+        let (below, config) = self.below(order).await?;
+        let (recipe, at) = inherit::recipe_at(&order.bake, usize::from(order.step), &config)?;
+        let step = &recipe.steps[at];
         let (run, found) = match &step.action {
             StepAction::Run(run) => (run.clone(), self.step_mounts(order, run).await?),
             _ => (RunStep::new(""), StepMounts::default()),
@@ -168,7 +170,6 @@ impl ShellContext {
             StepAction::Run(_) => SCRIPT.to_owned(),
             _ => String::new(),
         };
-        let below = self.below(order).await?;
         let label = StepLabel {
             number: order.step,
             title: step.title(),
@@ -177,7 +178,7 @@ impl ShellContext {
         let order = StepCommand {
             label: &label,
             run: &run,
-            state: &StepEnvironment::at(&order.bake, at),
+            state: &StepEnvironment::at(&recipe, at),
             owner: "",
             below: &below,
             found: &found,
@@ -218,9 +219,12 @@ impl ShellContext {
         Ok(found)
     }
 
-    /// The layers below the step, the base first.
-    async fn below(&self, order: &ShellOrder) -> Result<Vec<UnpackedLayer>, AttemptError> {
-        let mut below = Vec::new();
+    /// The layers below the step, the base first, and what steps inherit from the lowest.
+    async fn below(
+        &self,
+        order: &ShellOrder,
+    ) -> Result<(Vec<UnpackedLayer>, ContainerConfig), AttemptError> {
+        let (mut below, mut config) = (Vec::new(), ContainerConfig::default());
         let mut next = Some(order.below);
         while let Some(address) = next {
             let store = self.store.clone();
@@ -233,10 +237,11 @@ impl ShellContext {
                 ))
             })?;
             next = record.below;
+            config = inherit::from_parts(&record.parts);
             below.push(self.layers.get(address).await?);
         }
         below.reverse();
-        Ok(below)
+        Ok((below, config))
     }
 }
 

@@ -188,7 +188,7 @@ struct CacheExplanation {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ExplainedStep {
-    /// The base has 0.
+    /// Its number, as in `oast run show`.
     place: usize,
     title: String,
     result: CacheOutcome,
@@ -227,6 +227,7 @@ fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanatio
     let mut steps = Vec::new();
     for (place, step) in run.steps.iter().enumerate() {
         let below = place.checked_sub(1).and_then(|below| run.steps.get(below));
+        let below = below.filter(|below| below.stage == step.stage);
         let (result, why, changed) = if step.key.is_empty() {
             (
                 CacheOutcome::Open,
@@ -285,10 +286,12 @@ fn explain_miss(
     };
     let id = &before.run;
     // Match by title, which survives insertions and removals of other steps. A command is its own
-    // title and may have been edited, so fall back to the position.
+    // title and may have been edited, so fall back to the position in its stage.
     let titled = before.steps.iter().find(|other| other.title == step.title);
+    let is_sibling = |other: &&v1::KeyedStep| other.stage == step.stage;
+    let position = run.steps[..place].iter().filter(is_sibling).count();
     let Some(other) = titled
-        .or_else(|| before.steps.get(place))
+        .or_else(|| before.steps.iter().filter(is_sibling).nth(position))
         .filter(|other| !other.key.is_empty())
     else {
         return (format!("{id} has no such step"), Vec::new());
@@ -337,6 +340,7 @@ fn causes(changed: &[KeyPart]) -> Vec<String> {
             // The changed files are more specific.
             Some(("content", _)) if files => continue,
             Some(("content", "from")) => "what it copies".to_owned(),
+            Some(("config", _)) => continue,
             Some(("content", content)) => format!("the content of {content}"),
             _ if name == "trust" => "who may share it".to_owned(),
             _ => format!("the {name}"),

@@ -27,7 +27,7 @@ pub struct Args {
     /// Stream the log until the run ends
     #[arg(short, long)]
     follow: bool,
-    /// Only this bake step: a title, part of a title, or number from `oast run show`; 0 is the base
+    /// Only this bake step: a title, part of a title, or number from `oast run show`
     #[arg(long, value_name = "STEP")]
     step: Option<String>,
     /// Print only this many lines from the end

@@ -17,7 +17,7 @@ pub struct Args {
     /// Run id, such as r-42
     #[arg(value_name = "RUN")]
     id: String,
-    /// Step to restart from, by title or 1-based position [default: the point of failure]
+    /// Step to restart from, by title or number from `oast run show` [default: the point of failure]
     #[arg(long, value_name = "STEP", default_value = "")]
     from: String,
     /// Print the new run's id and do not wait for it

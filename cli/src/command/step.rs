@@ -1,5 +1,5 @@
-//! Resolves a user's reference to a bake step. One numbering everywhere: 0 is the base, the
-//! pipeline's own steps count from 1.
+//! Resolves a user's reference to a bake step. One numbering everywhere: each stage's base and
+//! steps, then the image's. Without stages, 0 is the base.
 
 use oast_proto::v1;
 

@@ -168,13 +168,16 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
     let told = v1::Step {
         title: step.title.clone(),
         phase: step_phase(&step.phase, task).to_owned(),
+        stage: step.stage.clone().unwrap_or_default(),
         ..v1::Step::default()
     };
+    let since_ms = step.started_at.map_or(0, |at| at.as_millis());
     match &step.phase {
         StepPhase::Pending => told,
         StepPhase::Stopped { .. } if !task.ended() => told,
         StepPhase::Stopped { token, took_ms } => v1::Step {
             took_ms: *took_ms,
+            since_ms,
             token: token.as_u64(),
             reason: optional(task.reason.as_ref()),
             ..told
@@ -192,6 +195,7 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
         } => v1::Step {
             cached: *cached,
             took_ms: *took_ms,
+            since_ms,
             token: token.as_u64(),
             layer: layer.key.to_string(),
             ..told

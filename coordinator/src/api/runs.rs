@@ -538,6 +538,7 @@ fn bake_keys(store: &ArtifactStore, record: &RunRecord) -> v1::BakeKeys {
     let keyed = steps.iter().map(|step| {
         let mut keyed = v1::KeyedStep {
             title: step.title.clone(),
+            stage: step.stage.clone().unwrap_or_default(),
             ..v1::KeyedStep::default()
         };
         if let Some(task) = bake {

@@ -123,9 +123,11 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     let undone = |phase: &StepPhase| !matches!(phase, StepPhase::Done { .. });
     let place = match step {
         Some(step) => usize::try_from(step).unwrap_or(usize::MAX),
+        // Other stages may have unfinished steps before the one that failed.
         None => steps
             .iter()
-            .position(|step| undone(&step.phase))
+            .position(|step| matches!(step.phase, StepPhase::Stopped { .. }))
+            .or_else(|| steps.iter().position(|step| undone(&step.phase)))
             .ok_or_else(|| {
                 wrong(format!(
                     "every step of run {} was done; name the one to look before: 1 to {}",
@@ -147,6 +149,11 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
             format!("the bake has steps 1 to {most}"),
         ));
     };
+    if below.stage != step.stage {
+        return Err(wrong(format!(
+            "step {place} is a base, and there is nothing below it; name a later step"
+        )));
+    }
     let StepPhase::Done { layer, .. } = &below.phase else {
         return Err(wrong(format!(
             "step {} was not done, so there is no state after it",

@@ -172,8 +172,12 @@ fn rollout_node(rollout: &v1::Rollout) -> Markup {
 
 fn node(task: &v1::Task) -> Markup {
     let (_, class) = words::mark(&task.phase);
-    // Only the pipeline's own steps, because step 0 is the base.
-    let own = task.steps.get(1..).unwrap_or_default();
+    // Only the pipeline's own steps: the image and each stage begin with their base.
+    let own = task
+        .steps
+        .windows(2)
+        .filter(|pair| pair[0].stage == pair[1].stage);
+    let own: Vec<&v1::Step> = own.map(|pair| &pair[1]).collect();
     let done = own.iter().filter(|step| step.phase == "done").count();
     let begun = task.attempts.first().map_or(0, |first| first.granted_at_ms);
     html! {

@@ -146,7 +146,7 @@ fn task_rows<'r>(task: &'r v1::Task, error: &str, end: u64, rows: &mut Vec<Water
             href: format!("#{id}"),
             id,
             title: match place {
-                0 => step.title.clone(),
+                0 if step.stage.is_empty() => step.title.clone(),
                 number => format!("{number}. {}", step.title),
             },
             note: step.reason.clone(),
@@ -164,8 +164,8 @@ fn task_rows<'r>(task: &'r v1::Task, error: &str, end: u64, rows: &mut Vec<Water
     }
 }
 
-/// Finished steps record their duration but not their start time. Within one lease they are
-/// consecutive.
+/// Finished steps record their start time only if the bake has stages. Otherwise they are
+/// consecutive within one lease.
 fn step_bar(task: &v1::Task, place: usize, end: u64) -> (Option<WaterfallBar>, Option<u64>) {
     let step = &task.steps[place];
     if step.phase == "running" {
@@ -187,7 +187,10 @@ fn step_bar(task: &v1::Task, place: usize, end: u64) -> (Option<WaterfallBar>, O
     let before = task.steps[..place]
         .iter()
         .filter(|before| before.token == step.token && !before.cached);
-    let from = attempt.granted_at_ms + before.map(|before| before.took_ms).sum::<u64>();
+    let from = match step.since_ms {
+        0 => attempt.granted_at_ms + before.map(|before| before.took_ms).sum::<u64>(),
+        since => since,
+    };
     let took = if step.cached { 0 } else { step.took_ms };
     let bar = WaterfallBar {
         from,

@@ -49,6 +49,7 @@ mod origin;
 mod sas_disk;
 mod script;
 mod snapshot;
+mod stage_copy;
 mod step;
 mod tail;
 

@@ -236,6 +236,9 @@ pub struct StepRecord {
     /// The build stage that it belongs to; `None` for the image. Since cluster version 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stage: Option<StageName>,
+    /// When it last started, or was found in the cache. Only in bakes with stages, whose steps overlap.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
 }
 
 impl StepRecord {
@@ -327,6 +330,11 @@ impl Task {
     /// Whether the task has ended.
     pub fn ended(&self) -> bool {
         matches!(self.phase, TaskPhase::Ended { .. })
+    }
+
+    /// Whether it is a bake with stages.
+    pub fn has_stages(&self) -> bool {
+        self.steps.first().is_some_and(|step| step.stage.is_some())
     }
 
     /// The layers of all finished steps, in the order of their numbers.

@@ -120,11 +120,14 @@ fn request(farm: &str, run: &v1::Run, rollouts: &[v1::Rollout]) -> Option<Value>
                 ("oast.worker", worker.unwrap_or_default()),
             ],
         });
-        // Steps are laid out consecutively within the attempt that ran them.
+        // Steps without a start time are laid out consecutively within the attempt that ran them.
         for attempt in &task.attempts {
             let mut at = attempt.granted_at_ms;
             let steps = task.steps.iter().zip(0..);
             for (step, place) in steps.filter(|(step, _)| step.token == attempt.token) {
+                if step.since_ms > 0 {
+                    at = step.since_ms;
+                }
                 spans.push(SpanData {
                     span: own.child(&format!("{place}")),
                     parent: Some(own),

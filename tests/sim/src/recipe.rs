@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use oast_model::names::TeamName;
 use oast_model::pipeline::{
     ApiVersion, AppService, AppSpec, ApprovalGate, Arch, BakeEngine, BakeSpec, BakeStep,
-    BaseDistribution, BaseImage, BootIn, BootTest, CanaryStep, ConcurrencySpec, CronTrigger,
-    DiskSpec, HttpCheck, OnFailure, Pipeline, PipelineTrigger, PublishSpec, RolloutGate,
-    RolloutSpec, RolloutStrategy, RolloutWave, RunStep, SecretDelivery, SecretUse, StepAction,
-    TestSpec,
+    BaseDistribution, BaseImage, BootIn, BootTest, BuildStage, CanaryStep, ConcurrencySpec,
+    CopyFiles, CopySource, CronTrigger, DiskSpec, HttpCheck, OnFailure, Pipeline, PipelineTrigger,
+    PublishSpec, RolloutGate, RolloutSpec, RolloutStrategy, RolloutWave, RunStep, SecretDelivery,
+    SecretUse, StepAction, TestSpec,
 };
 use oast_model::task::RunOrigin;
 use oast_model::units::{CountOrPercent, TimeSpan};
@@ -96,6 +96,15 @@ pub fn fetch_step() -> RunStep {
         secrets: vec![secret],
         ..RunStep::new("fetch --with $KEY")
     }
+}
+
+/// A stage that the image copies from, and one that only has to succeed.
+fn stages() -> Vec<BuildStage> {
+    let build = BuildStage {
+        steps: vec![BakeStep::new(StepAction::Run(fetch_step()))],
+        ..BuildStage::new("build", BaseImage::Scratch)
+    };
+    vec![build, BuildStage::new("lint", BaseImage::Scratch)]
 }
 
 /// The application in worlds with releases.
@@ -269,10 +278,17 @@ impl Recipe {
             Quality::Sick => "sick",
             Quality::Shut => "shut",
         };
+        let has_stages = plan.has_releases() && self.steps == 2 && self.gate;
         let step = |place: usize| BakeStep {
             name: Some(format!("step {place}")),
             ..BakeStep::new(match place {
                 0 => StepAction::Run(fetch_step()),
+                _ if has_stages => StepAction::Copy(CopyFiles {
+                    source: CopySource::Stage {
+                        stage: "build".to_owned(),
+                    },
+                    ..CopyFiles::new("/out", "/srv")
+                }),
                 _ => StepAction::Workdir(format!("/srv/{place}")),
             })
         };
@@ -347,7 +363,7 @@ impl Recipe {
                 steps: (0..self.steps).map(step).collect(),
                 packer: None,
                 machine: None,
-                stages: Vec::new(),
+                stages: if has_stages { stages() } else { Vec::new() },
                 scope: None,
                 azure: Default::default(),
                 registries: Default::default(),

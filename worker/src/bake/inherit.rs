@@ -44,6 +44,36 @@ pub(crate) fn stage_recipe(
     bake.of_stage(name, inherited)
 }
 
+/// The recipe that has the step with a number, and the step's index in it. `root` is the
+/// configuration of the lowest base below that step; no other is needed.
+pub(crate) fn recipe_at(
+    bake: &BakeSpec,
+    number: usize,
+    root: &ContainerConfig,
+) -> Result<(BakeSpec, usize), AttemptError> {
+    let unknown = || AttemptError::failed("the bake has no such step");
+    let chain = bake.chain_at(number).ok_or_else(unknown)?;
+    let index = number.checked_sub(chain.first + 1).ok_or_else(unknown)?;
+    let Some(name) = chain.stage else {
+        return Ok((bake.clone(), index));
+    };
+    let root_base = bake.root_base(chain.from);
+    let base_config = |base: &BaseImage| match base {
+        BaseImage::Registry(_) if base == root_base => root.clone(),
+        _ => ContainerConfig::default(),
+    };
+    let mut lowered = bake.clone();
+    for stage in &mut lowered.stages {
+        // Their instructions may need variables of other bases.
+        if bake.root_base(&stage.from) != root_base {
+            stage.steps.clear();
+        }
+    }
+    let configs = lower(&mut lowered, &base_config)?;
+    let recipe = stage_recipe(&lowered, name, &configs, &base_config);
+    Ok((recipe.ok_or_else(unknown)?, index))
+}
+
 /// What steps inherit of a configuration, as parts of its base layer's record. A debug shell reads
 /// them, because it has no login for the registry.
 pub(crate) fn to_parts(config: &ContainerConfig) -> BTreeMap<String, String> {
@@ -130,6 +160,10 @@ mod tests {
             start("build"),
             ("CI=1 MODE=deps PATH=/opt/bin".into(), "/src".into(), node)
         );
+        let (recipe, index) = recipe_at(&bake, 5, &base()).expect("the step of `build`");
+        assert_eq!(recipe.steps[index].title(), "run second");
+        assert_eq!(StepEnvironment::at(&recipe, index).env["PATH"], "/opt/bin");
+        assert!(recipe_at(&bake, 4, &base()).is_err(), "a base");
     }
 
     #[test]

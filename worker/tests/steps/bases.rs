@@ -26,7 +26,7 @@ fn header() -> tar::Header {
 /// A program for the small system: the engine's own, from the base that was baked before.
 pub fn busybox(bench: &Bench) -> Result<Vec<u8>> {
     let tools = bench.farm.root.join("data/base/tools");
-    for entry in fs::read_dir(&tools)? {
+    for entry in fs::read_dir(&tools).into_iter().flatten() {
         let folder = Utf8PathBuf::from_path_buf(entry?.path())
             .ok()
             .context("UTF-8")?;
@@ -35,7 +35,8 @@ pub fn busybox(bench: &Bench) -> Result<Vec<u8>> {
             return Ok(fs::read(program)?);
         }
     }
-    anyhow::bail!("no busybox under {tools}")
+    // Scenarios that run alone take this machine's, from busybox-static.
+    fs::read("/usr/bin/busybox").with_context(|| format!("no busybox under {tools}"))
 }
 
 /// A system of a shell and a kernel that only looks like one.

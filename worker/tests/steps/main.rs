@@ -29,6 +29,7 @@ mod roots;
 mod settings;
 mod shared;
 mod software;
+mod stages;
 mod templates;
 mod tested;
 mod web;
@@ -110,6 +111,10 @@ async fn all() -> Result<()> {
         roots::a_dockerfiles_step_leaves_nothing_of_its_sandbox,
         shared::a_layer_that_another_worker_makes_is_waited_for,
         shared::a_revoked_layer_is_taken_by_nobody,
+        stages::only_results_reach_the_image_and_equal_ones_keep_it_cached,
+        stages::independent_stages_and_the_image_run_at_the_same_time,
+        stages::a_failing_stage_stops_the_others_and_is_named,
+        stages::a_distribution_in_a_stage_has_apt_but_no_kernel_or_init,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,
         bases::a_policy_is_in_every_pipeline_and_out_of_its_reach,
         tested::an_image_that_does_not_do_what_it_should_is_found_out,

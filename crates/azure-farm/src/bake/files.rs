@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::backend::VmBackend;
 use super::script::APP_FILES;
-use super::{AzureBaker, SHORT};
+use super::{AzureBaker, SHORT, stage_copy};
 use crate::refusal::attempt_error;
 use crate::source::StoredDisk;
 
@@ -147,7 +147,8 @@ impl VmBackend<'_> {
             Some(StepAction::App(app)) => self.bake.app_layer(app)?.files,
             _ => Vec::new(),
         };
-        if wanted.is_empty() && app_files.is_empty() {
+        let exports = self.bake.request.stages.exports.range(index..);
+        if wanted.is_empty() && app_files.is_empty() && exports.clone().next().is_none() {
             return Ok(None);
         }
         let mut archive = tar::Builder::new(Vec::new());
@@ -191,6 +192,18 @@ impl VmBackend<'_> {
                 }
             };
             added.map_err(|err| AttemptError::errored(format!("pack {path}: {err}")))?;
+        }
+        for (index, export) in exports {
+            stage_copy::append(&mut archive, *index, export, &mut left).map_err(|err| {
+                let text = format!(
+                    "{}: bring its files to the VM: {err}",
+                    self.bake.label(*index)
+                );
+                match err.kind() {
+                    std::io::ErrorKind::FileTooLarge => AttemptError::failed(text),
+                    _ => AttemptError::errored(text),
+                }
+            })?;
         }
         for file in app_files {
             let mut header = tar::Header::new_gnu();

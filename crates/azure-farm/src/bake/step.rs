@@ -6,7 +6,7 @@ use oast_worker::runner::AttemptError;
 
 use super::backend::VmBackend;
 use super::machine::ScriptResult;
-use super::{EVICTIONS_MAX, script};
+use super::{EVICTIONS_MAX, script, stage_copy};
 
 /// Number of lines of a failed step's output that its run shows.
 const FAILURE_LINES: usize = 20;
@@ -16,8 +16,14 @@ impl VmBackend<'_> {
     pub(super) async fn run_with_retries(&mut self, index: usize) -> Result<(), AttemptError> {
         let (label, below) = (self.bake.label(index), self.boot_source()?);
         let bake = &self.bake.request.bake;
-        let selected = self.selected_copy(index)?;
-        let action = selected.as_ref().unwrap_or(&bake.steps[index].action);
+        let action = &bake.steps[index].action;
+        let in_archive = match (action, self.bake.request.stages.exports.get(&index)) {
+            (StepAction::Copy(copy), Some(export)) => {
+                Some(stage_copy::from_archive(index, copy, export))
+            }
+            _ => self.selected_copy(index)?,
+        };
+        let action = in_archive.as_ref().unwrap_or(action);
         let mut text = script::render_step(action, &StepEnvironment::at(bake, index), self.base.os);
         if let StepAction::App(app) = action {
             text.push_str(&self.bake.app_layer(app)?.script);

@@ -127,8 +127,11 @@ pub(super) fn verified(
         let task = ledger.tasks.get(&lease.task);
         // A setting repeats the previous layer, and a stage the last one of the stage below it.
         let previous = task.into_iter().flat_map(|task| {
-            let has_stages = task.steps.iter().any(|step| step.stage.is_some());
-            let count = if has_stages { task.steps.len() } else { 1 };
+            let count = if task.has_stages() {
+                task.steps.len()
+            } else {
+                1
+            };
             task.finished_layers().rev().take(count)
         });
         let own = ledger.cache_view(Some(lease)).get(step, &layer.key);

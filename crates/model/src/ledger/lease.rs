@@ -273,6 +273,7 @@ fn step_started(
     step: u16,
 ) -> Result<CommandReply, CommandRejection> {
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
+    let started_at = task.has_stages().then_some(cx.now);
     let Some(record) = task.steps.get_mut(usize::from(step)) else {
         return Err(CommandRejection::NotFound {
             kind: "step".into(),
@@ -286,6 +287,7 @@ fn step_started(
                 token,
                 since: cx.now,
             };
+            record.started_at = started_at;
         }
         StepPhase::Done { .. } => {
             return Err(CommandRejection::WrongState(format!(
@@ -372,6 +374,9 @@ fn step_finished(
     }
     // Running => Done
     let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
+    if task.has_stages() && !matches!(task.steps[number].phase, StepPhase::Running { .. }) {
+        task.steps[number].started_at = Some(cx.now);
+    }
     task.steps[number].phase = phase;
     touch(ledger, cx, &owner);
     Ok(CommandReply::Done)

@@ -33,6 +33,7 @@ mod azure;
 mod back;
 mod based;
 mod boundary;
+mod build_stages;
 mod cache;
 mod changed_defaults;
 mod cleanup;

@@ -40,9 +40,9 @@ pub fn check_secrets(assignment: &TaskAssignment) -> Wrong {
         // It delivers a release, whose secrets `releases::check_owner` checks.
         return None;
     }
-    let steps = match &assignment.work {
-        WorkOrder::Bake { bake, .. } => bake.steps.as_slice(),
-        _ => &[],
+    let steps: Vec<_> = match &assignment.work {
+        WorkOrder::Bake { bake, .. } => bake.all_steps().collect(),
+        _ => Vec::new(),
     };
     let is_named = |name: &str| {
         let mut named = steps.iter().flat_map(|step| step.action.secrets());

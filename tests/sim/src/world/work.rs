@@ -11,7 +11,7 @@ use oast_model::fleet::{
 };
 use oast_model::ids::{LeaseToken, RunId};
 use oast_model::ledger::Ledger;
-use oast_model::pipeline::{Arch, Pipeline, StartConditions};
+use oast_model::pipeline::{Arch, Pipeline, StartConditions, StepChain};
 use oast_model::task::{
     AttemptOutcome, SourceOutput, TaskAssignment, TaskReport, WorkOrder, WorkOutput,
 };
@@ -25,6 +25,7 @@ use crate::event::Event;
 use crate::network::Place;
 use crate::queue::{MS, Micros, SECOND};
 use crate::recipe::{NO_FILE, Recipe, fetch_step};
+use crate::rng::Rng;
 use crate::worker::batch::{BatchJob, Want};
 use crate::worker::{Job, Link};
 use crate::world::{World, releases};
@@ -149,8 +150,8 @@ impl World {
             return;
         }
         let job = match &assignment.work {
-            WorkOrder::Bake { done, .. } => Job::Bake {
-                step: done.len(),
+            WorkOrder::Bake { .. } => Job::Bake {
+                step: next_step(&assignment.work, &mut self.rng),
                 assignment: Box::new(assignment),
                 begun: false,
             },
@@ -391,11 +392,17 @@ impl World {
             self.finish_work(worker, token, outcome);
             return;
         }
-        let WorkOrder::Bake { bake, done, .. } = &mut assignment.work else {
+        let WorkOrder::Bake {
+            bake,
+            done,
+            done_in_stages,
+            ..
+        } = &mut assignment.work
+        else {
             return;
         };
         let quality = Recipe::quality_of(bake);
-        if step > bake.steps.len() {
+        let Some(chain) = bake.chain_at(step) else {
             let layers = done.iter().map(|layer| layer.manifest).collect();
             let image = BakedImage {
                 base: "debian-12".to_owned(),
@@ -416,14 +423,19 @@ impl World {
             let output = AttemptOutcome::Succeeded(Box::new(WorkOutput::Baked(image)));
             self.finish_work(worker, token, output);
             return;
-        }
+        };
+        let is_image_base = step == bake.own_chain().first;
+        let done = match chain.stage {
+            Some(stage) => done_in_stages.entry(stage.clone()).or_default(),
+            None => done,
+        };
         let place = u16::try_from(step).unwrap_or(u16::MAX);
         let parent = done.last().map(|layer| layer.key);
         let ledger = self.oracle.ledger();
         let cache = ledger.cache_view(ledger.leases().get(&token));
         let known = cache.get(step, &key).cloned();
         // The first step is the same for all teams, except for the secret that it uses.
-        let known = known.filter(|_| step == 0 && !begun);
+        let known = known.filter(|_| is_image_base && !begun);
         if let Some(layer) = &known {
             let wrong = self
                 .checks
@@ -440,7 +452,7 @@ impl World {
         let Some(running) = self.workers[worker].running.as_mut() else {
             return;
         };
-        let (report, step, begun) = match (begun, known) {
+        let (report, is_finished) = match (begun, known) {
             (false, Some(layer)) => {
                 running.cached.push(key);
                 done.push(layer.clone());
@@ -450,9 +462,9 @@ impl World {
                     cached: true,
                     took_ms: 0,
                 };
-                (report, step + 1, true)
+                (report, true)
             }
-            (false, None) => (TaskReport::StepStarted { step: place }, step, false),
+            (false, None) => (TaskReport::StepStarted { step: place }, false),
             (true, _) => {
                 running.cached.push(key);
                 let layer = CachedLayer {
@@ -476,16 +488,20 @@ impl World {
                     cached: false,
                     took_ms: 1,
                 };
-                (report, step + 1, true)
+                (report, true)
             }
         };
         running.report(token, &report);
+        let step = match is_finished {
+            true => next_step(&assignment.work, &mut self.rng),
+            false => step,
+        };
         running.jobs.insert(
             token,
             Job::Bake {
                 assignment,
                 step,
-                begun: !begun,
+                begun: !is_finished,
             },
         );
         self.worker_turn(worker);
@@ -708,10 +724,41 @@ impl World {
     }
 }
 
+/// One of the steps that can run now, so that stages interleave. After the last, a number without a
+/// step.
+fn next_step(work: &WorkOrder, rng: &mut Rng) -> usize {
+    let WorkOrder::Bake {
+        bake,
+        done,
+        done_in_stages,
+        ..
+    } = work
+    else {
+        return usize::MAX;
+    };
+    let next = |chain: StepChain<'_>| match chain.stage {
+        Some(stage) => chain.first + done_in_stages.get(stage).map_or(0, Vec::len),
+        None => chain.first + done.len(),
+    };
+    let is_finished = |number: usize| bake.chain_at(number).is_some_and(|own| next(own) > number);
+    let open = bake.chains().filter(|chain| next(*chain) <= chain.last());
+    let ready: Vec<usize> = open
+        .map(next)
+        .filter(|number| bake.prerequisites(*number).into_iter().all(is_finished))
+        .collect();
+    match ready[..] {
+        [] => usize::MAX,
+        [only] => only,
+        _ => ready[rng.index(ready.len())],
+    }
+}
+
 /// Every team has the same first step, which uses its own secret of the same name. The other steps
 /// are unique each time.
 fn layer_key(assignment: &TaskAssignment, step: usize) -> Digest {
-    if let (0, WorkOrder::Bake { trust, .. }) = (step, &assignment.work) {
+    if let WorkOrder::Bake { trust, bake, .. } = &assignment.work
+        && step == bake.own_chain().first
+    {
         let team = match planted(Bug::TeamlessLayers) {
             true => "everybody",
             false => assignment.team.as_str(),

@@ -190,6 +190,7 @@ pub(super) fn bake_steps(pipeline: &Pipeline) -> Vec<StepRecord> {
             title: chain.title(number),
             phase: StepPhase::Pending,
             reads: None,
+            started_at: None,
             stage: chain.stage.cloned(),
         })
     });
