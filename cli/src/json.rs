@@ -108,9 +108,17 @@ shapes! {
         agent: String,
         missing_replica: String,
         read_only: bool,
+        scan: Option<VersionScan>,
     }
     Revocation { layer: String, reason: String, by: String, at_ms: u64 }
-    Package { name: String, version: String, arch: String }
+    Package {
+        name: String, version: String, arch: String, ecosystem: String, locations: Vec<String>,
+    }
+    PackageUse { fleet: String, version: String, instances: Vec<String>, package: Option<Package> }
+    VersionScan {
+        result: String, reason: String, scanner: String, at_ms: u64, interval_ms: u64, open: bool,
+        error: String,
+    }
     Fleet {
         name: String, team: String, provider: String, listen: String, seq: u64, generation: u64,
         total: u32, target: String, good: String, previous_good: String, barred: Vec<String>,
@@ -213,7 +221,10 @@ shapes! {
     }
     VersionExpiry { version: String, published_at_ms: u64, expires: bool, reason: String }
     GalleryRemoval { version: String, team: String, state: String, reason: String, since_ms: u64 }
-    FindInstancesResponse { fleets: Vec<AffectedFleet>, unseen: Vec<String> }
+    FindInstancesResponse {
+        fleets: Vec<AffectedFleet>, unseen: Vec<String>,
+        packages: Vec<PackageUse>, unlisted: Vec<String>, truncated: bool,
+    }
     Batch {
         kind: String, instances: Vec<String>, version: String, phase: String, reason: String,
         began_at_ms: u64, readings: Vec<GateReading>, attempts: Vec<Attempt>,

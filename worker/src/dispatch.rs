@@ -119,7 +119,11 @@ impl runner::TaskExecutor for TaskDispatcher {
                 tests,
                 image,
                 images,
-            } => self.tester.run(attempt, &tests, &image, &images).await,
+                is_rescan,
+            } => match is_rescan {
+                true => self.tester.rescan(attempt, &tests, &image, &images).await,
+                false => self.tester.run(attempt, &tests, &image, &images).await,
+            },
             WorkOrder::Publish {
                 image,
                 region,

@@ -87,6 +87,36 @@ impl ImageTester {
         image: &BakedImage,
         images: &[NamedImage],
     ) -> Result<WorkOutput, AttemptError> {
+        let (workspace, own) = self.with_own_folder(attempt)?;
+        holding(workspace, own.all(attempt, tests, image, images)).await
+    }
+
+    /// Runs every scan on a published image, and stores the reports also of those that reject it.
+    pub async fn rescan(
+        &self,
+        attempt: &TaskAttempt,
+        tests: &[TestSpec],
+        image: &BakedImage,
+        images: &[NamedImage],
+    ) -> Result<WorkOutput, AttemptError> {
+        let (workspace, own) = self.with_own_folder(attempt)?;
+        let scanning = async {
+            let mut scans = Vec::new();
+            for (test, number) in tests.iter().zip(0_u16..) {
+                if let TestSpec::Scan(test) = test {
+                    let run = scan::run(&own, attempt, number, test, image, images).await?;
+                    scans.push(run.store(&own).await?);
+                }
+            }
+            Ok(WorkOutput::Scanned(scans))
+        };
+        holding(workspace, scanning).await
+    }
+
+    fn with_own_folder(
+        &self,
+        attempt: &TaskAttempt,
+    ) -> Result<(ScratchFolder, ImageTester), AttemptError> {
         let prefix = format!("{}-", attempt.lease.token);
         let (workspace, work_folder) = ScratchFolder::make(&self.work_folder, &prefix, &self.tasks)
             .map_err(|err| AttemptError::errored(format!("make a folder for the tests: {err}")))?;
@@ -94,7 +124,7 @@ impl ImageTester {
             work_folder,
             ..self.clone()
         };
-        holding(workspace, own.all(attempt, tests, image, images)).await
+        Ok((workspace, own))
     }
 
     async fn all(
@@ -124,7 +154,8 @@ impl ImageTester {
                 ),
                 TestSpec::Boot(test) => self.boot(attempt, number, test, image).await?,
                 TestSpec::Scan(test) => {
-                    let scan = scan::run(self, attempt, number, test, image, images).await?;
+                    let run = scan::run(self, attempt, number, test, image, images).await?;
+                    let scan = run.passed()?.store(self).await?;
                     let line = format!("scan: {} lets it pass", scan.scanner);
                     scans.push(scan);
                     line

@@ -19,7 +19,9 @@ pub mod diff;
 mod expiry;
 mod export;
 mod lint;
+mod package;
 mod proof;
+mod rescan;
 mod share;
 mod subject;
 
@@ -72,7 +74,7 @@ enum ImageCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Print the report of the scan that a version passed
+    /// Print the report of a version's latest scan
     Scan {
         /// web (the newest), web:3 or web@channel
         #[arg(value_name = "NAME[:V|@CHANNEL]")]
@@ -80,6 +82,8 @@ enum ImageCommand {
         #[command(flatten)]
         connect: ConnectArgs,
     },
+    /// Scan a published version again, with the current scanners
+    Rescan(rescan::RescanArgs),
     /// Print a version's signed provenance (in-toto, SLSA v1)
     Provenance {
         /// web (the newest), web:3 or web@channel
@@ -101,8 +105,8 @@ enum ImageCommand {
     Revoke(channel::RevokeImageArgs),
     /// Restore a revoked version
     Restore(channel::VersionArgs),
-    /// List the instances that run a version or one derived from it
-    Instances(channel::VersionArgs),
+    /// List the instances that run a version or one derived from it, or that have a package
+    Instances(package::InstancesArgs),
     /// Delete an unused version or channel; an image is removed with its last version
     Delete(channel::DeleteImageArgs),
     /// Show which versions expire and why the others are kept
@@ -182,7 +186,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             ImageCommand::Revert(args) => channel::revert(args).await,
             ImageCommand::Revoke(args) => channel::revoke(args).await,
             ImageCommand::Restore(args) => channel::restore(args).await,
-            ImageCommand::Instances(args) => channel::instances(args).await,
+            ImageCommand::Instances(args) => package::instances(args).await,
+            ImageCommand::Rescan(args) => rescan::run(args).await,
             ImageCommand::Delete(args) => channel::delete(args).await,
             ImageCommand::Expiry(args) => expiry::run(args).await,
             ImageCommand::Share(args) => share::share(args).await,
@@ -441,6 +446,7 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
         ("Layers", version.layers.len().to_string()),
         ("Packages", version.package_count.to_string()),
         ("SBOM", yes(version.bills)),
+        ("Scan", rescan::describe(version)),
         (
             "Provenance",
             if version.provenance {
@@ -465,9 +471,14 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
                 package.name.clone(),
                 package.version.clone(),
                 package.arch.clone(),
+                package.ecosystem.clone(),
+                package.locations.join(", "),
             ]
         });
-        text.push_str(&table(["PACKAGE", "VERSION", "ARCH"], rows));
+        text.push_str(&table(
+            ["PACKAGE", "VERSION", "ARCH", "TYPE", "FOUND IN"],
+            rows,
+        ));
     }
     for layer in version
         .layers

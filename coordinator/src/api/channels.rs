@@ -106,7 +106,11 @@ impl ApiService {
         let view = self.farm.read().await?;
         let version = &sharing::find_readable(&view, &asked.version, caller)?.version;
         let (fleets, unseen) = self.fleets_built_on(&view, version, caller);
-        Ok(v1::FindInstancesResponse { fleets, unseen })
+        Ok(v1::FindInstancesResponse {
+            fleets,
+            unseen,
+            ..v1::FindInstancesResponse::default()
+        })
     }
 
     /// Deletes an unused version.

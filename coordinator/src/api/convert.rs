@@ -260,6 +260,7 @@ pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1
             .collect(),
         packages: Vec::new(),
         bills: version.image.bills.is_some(),
+        scan: super::scans::latest_scan(version),
         provenance: version.image.provenance.is_some(),
         revoked: version.revoked.as_ref().map(|revoked| v1::Revocation {
             layer: revoked.cause.to_string(),

@@ -11,7 +11,6 @@ use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use oast_proto::v1::images_client::ImagesClient;
 use oast_proto::v1::images_server::Images;
-use serde::Deserialize;
 use tonic::{Code, Response, Status};
 
 use super::auth::{ApiCaller, caller};
@@ -20,22 +19,11 @@ use super::runs::{optional_name, parse};
 use super::{ApiService, ResponseStream, page, sharing, status};
 use crate::provenance::SBOM_MAX;
 
-/// Maximum size of an image's package list.
-const PACKAGES_BYTES: u64 = 64 << 20;
-
 /// Bytes of a document in one message.
 const PART: usize = 1 << 20;
 
 /// Default number of versions per image in a list.
 const VERSIONS: usize = 20;
-
-/// One package, as the bake lists it in the artifact store.
-#[derive(Debug, Deserialize)]
-struct ListedPackage {
-    name: String,
-    version: String,
-    arch: String,
-}
 
 #[tonic::async_trait]
 impl Images for ApiService {
@@ -122,23 +110,8 @@ impl Images for ApiService {
         if request.get_ref().without_packages {
             return Ok(Response::new(message));
         }
-        let (store, blob) = (self.artifacts.clone(), version.image.packages);
-        let list = self
-            .on_store("read-packages", move || {
-                store.read_blob(blob, PACKAGES_BYTES)
-            })
-            .await?
-            .map_err(|err| status::internal(&err))?;
-        let packages: Vec<ListedPackage> =
-            serde_json::from_slice(&list).map_err(|err| status::internal(&err))?;
-        message.packages = packages
-            .into_iter()
-            .map(|package| v1::Package {
-                name: package.name,
-                version: package.version,
-                arch: package.arch,
-            })
-            .collect();
+        let list = self.package_list(version.image.packages).await?;
+        message.packages = list.into_iter().map(super::packages::message).collect();
         Ok(Response::new(message))
     }
 
@@ -188,9 +161,19 @@ impl Images for ApiService {
                 .find_instances(self.forwarded_request(asked, &caller)?)
                 .await;
         }
-        Ok(Response::new(
-            self.find_instances_on_leader(&caller, &asked).await?,
-        ))
+        Ok(Response::new(match asked.package.is_empty() {
+            true => self.find_instances_on_leader(&caller, &asked).await?,
+            false => self.find_package_on_leader(&caller, &asked).await?,
+        }))
+    }
+
+    async fn rescan_version(
+        &self,
+        request: tonic::Request<v1::RescanVersionRequest>,
+    ) -> Result<Response<v1::RescanVersionResponse>, Status> {
+        let caller = caller(&request)?;
+        let started = self.start_rescan(&caller, request.into_inner()).await?;
+        Ok(Response::new(started))
     }
 
     async fn delete_version(
@@ -286,8 +269,7 @@ impl Images for ApiService {
             "cyclonedx" => image.bills.map(|bills| bills.cyclonedx),
             "spdx" => image.bills.map(|bills| bills.spdx),
             "provenance" => image.provenance,
-            // With several scanners, return the last report.
-            "scan" => image.scans.last().map(|scan| scan.report),
+            "scan" => image.decisive_scan().map(|scan| scan.report),
             "key" => {
                 let key = self.key_of_image(image.provenance).await?.to_pem();
                 return Ok(Response::new(self.document(key.into_bytes())));

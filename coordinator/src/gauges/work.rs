@@ -60,6 +60,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
     let ages = GaugeSeries::new(metrics, Metric::FleetImageAge);
     let failing = GaugeSeries::new(metrics, Metric::RepositoriesFailing);
     let versions = GaugeSeries::new(metrics, Metric::ImageVersions);
+    let scans = GaugeSeries::new(metrics, Metric::ImageScans);
     let removals = GaugeSeries::new(metrics, Metric::GalleryRemovals);
     let shared = GaugeSeries::new(metrics, Metric::SharedImageFleets);
     metrics.on_scrape(move || {
@@ -79,6 +80,7 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: LedgerClient, leader: Arc
         waits.set_all(&lanes.iter().map(|(b, (_, w))| ([*b], seconds(w))).collect());
         failing.set_all(&failing_repositories(ledger));
         versions.set_all(&image_versions(ledger));
+        scans.set_all(&image_scans(ledger));
         removals.set_all(&gallery_removals(ledger));
         shared.set_all(&shared_image_fleets(ledger));
         rollouts.set_all(&phases(ledger));
@@ -139,6 +141,18 @@ fn shared_image_fleets(ledger: &Ledger) -> BTreeMap<[&str; 2], f64> {
             if let Some(worst) = states.max() {
                 *counts.entry([name.as_str(), worst.as_str()]).or_default() += 1.0;
             }
+        }
+    }
+    counts
+}
+
+/// Counts each team's scanned versions that are in use, by their latest result.
+fn image_scans(ledger: &Ledger) -> BTreeMap<[&str; 2], f64> {
+    let mut counts: BTreeMap<[&str; 2], f64> = BTreeMap::new();
+    for version in ledger.versions_in_use() {
+        if let Some(status) = version.scan_status() {
+            let labels = [version.team.as_str(), status.as_str()];
+            *counts.entry(labels).or_default() += 1.0;
         }
     }
     counts

@@ -95,6 +95,7 @@ mod tests {
                 scanner: "scanners:1".into(),
                 report: store.put_bytes(text.as_bytes()).unwrap().blob,
                 at: Timestamp::from_millis(1),
+                failure: None,
             };
             let output = Box::new(WorkOutput::Scanned(vec![scan]));
             TaskReport::Finished(AttemptOutcome::Succeeded(output))

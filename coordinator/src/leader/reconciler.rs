@@ -19,6 +19,7 @@ mod expiry;
 mod freshness;
 mod jobs;
 mod pools;
+mod rescans;
 mod scaling;
 mod turn;
 
@@ -64,6 +65,8 @@ pub enum ProposalKey {
     Pool(FleetName, SetName),
     /// The expiry of an image's versions.
     Expiry(ImageName),
+    /// A scheduled rescan of a version.
+    Rescan(ImageName, u32),
     /// The record that the farm has a gallery.
     Gallery,
 }
@@ -173,6 +176,8 @@ pub struct LeaderReconciler {
     looks: ObservationFreshness,
     /// When expired versions are next searched for.
     next_expiry: Duration,
+    /// When due rescans are next searched for.
+    next_rescan: Duration,
     lease_ttl: Duration,
     rules: SchedulingRules,
     acts: Vec<LeaderAction>,
@@ -197,6 +202,7 @@ impl LeaderReconciler {
             scaling: ScalingMemory::default(),
             looks: ObservationFreshness::default(),
             next_expiry: Duration::ZERO,
+            next_rescan: Duration::ZERO,
             lease_ttl,
             rules: SchedulingRules::default(),
             acts: Vec::new(),

@@ -1,6 +1,6 @@
 //! `/images/<name>/<number>`: a version's contents, changes and attestations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
@@ -106,6 +106,9 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
         @if let Some(revoked) = &version.revoked {
             p.problem { "✖ Revoked by " (revoked.by) ": " (revoked.reason) ". New builds and rollouts of it are blocked." }
         }
+        @if let Some(scan) = version.scan.as_ref().filter(|scan| scan.result != "passed") {
+            p.problem { "✖ Its latest rescan " (scan.result) ": " (scan.reason) }
+        }
         @if !version.missing_replica.is_empty() {
             p.problem { (words::message(&version.missing_replica)) }
         }
@@ -124,6 +127,11 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
             @if !version.regions.is_empty() { dt { "Regions" } dd { (version.regions.join(", ")) } }
             dt { "Disk" } dd { (words::size(version.disk_size)) ", " (version.arch) ", " (version.layers.len()) " layers" }
             dt { "Digest" } dd { code { (version.digest) } }
+            @if let Some(scan) = &version.scan {
+                dt { "Scanned" } dd { (words::moment(scan.at_ms)) " by " (words::version(&scan.scanner))
+                    @if scan.open { ", rescan in progress" }
+                    ". Report: " code { "oast image scan " (version.version) } }
+            }
             dt { "Documents" } dd { ul.plain {
                 @for (file, document, about) in DOCUMENTS {
                     @let there = match document { "provenance" | "key" => version.provenance, _ => version.bills };
@@ -135,24 +143,29 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
     }
 }
 
-/// The old and the new version.
-type VersionPair<'v> = (Option<&'v str>, Option<&'v str>);
-/// A changed package: name, old version, new version.
-type ChangedPackage<'v> = (&'v str, Option<&'v str>, Option<&'v str>);
+/// A changed package: name, old versions, new versions.
+type ChangedPackage<'v> = (&'v str, Option<String>, Option<String>);
 
+/// An image can have several versions of one package, such as in nested `node_modules`.
 fn changed<'v>(old: &'v [v1::Package], new: &'v [v1::Package]) -> Vec<ChangedPackage<'v>> {
-    let mut by_name: BTreeMap<(&str, &str), VersionPair<'_>> = BTreeMap::new();
-    for package in old {
-        let place = by_name.entry((&package.name, &package.arch)).or_default();
-        place.0 = Some(&package.version);
+    let mut by_name: BTreeMap<[&str; 2], [BTreeSet<&str>; 2]> = BTreeMap::new();
+    for (side, packages) in [old, new].into_iter().enumerate() {
+        for package in packages {
+            let kind = match package.arch.is_empty() {
+                true => &package.ecosystem,
+                false => &package.arch,
+            };
+            let versions = by_name.entry([&package.name, kind]).or_default();
+            versions[side].insert(&package.version);
+        }
     }
-    for package in new {
-        let place = by_name.entry((&package.name, &package.arch)).or_default();
-        place.1 = Some(&package.version);
-    }
-    let differ = by_name.into_iter().filter(|(_, (old, new))| old != new);
+    let text = |versions: BTreeSet<&str>| {
+        let versions: Vec<&str> = versions.into_iter().collect();
+        (!versions.is_empty()).then(|| versions.join(", "))
+    };
+    let differ = by_name.into_iter().filter(|(_, [old, new])| old != new);
     differ
-        .map(|((name, _), (old, new))| (name, old, new))
+        .map(|([name, _], [old, new])| (name, text(old), text(new)))
         .collect()
 }
 
@@ -189,8 +202,8 @@ fn difference(
                     _ => { span.state.busy { "~ changed" } }
                 } }
                 th scope="row" { (name) }
-                td { code { (old.unwrap_or("–")) } }
-                td { code { (new.unwrap_or("–")) } }
+                td { code { (old.as_deref().unwrap_or("–")) } }
+                td { code { (new.as_deref().unwrap_or("–")) } }
             } } }
         } }
     }
@@ -201,9 +214,10 @@ fn packages(version: &v1::ImageVersion) -> Markup {
         details {
             summary { h2 { (words::count(version.packages.len(), "package")) } }
             table.rows {
-                thead { tr { th { "Package" } th { "Version" } th { "Architecture" } } }
+                thead { tr { th { "Package" } th { "Version" } th { "Architecture" } th { "Type" } th { "Found in" } } }
                 tbody { @for package in &version.packages { tr {
                     th scope="row" { (package.name) } td { code { (package.version) } } td { (package.arch) }
+                    td { (package.ecosystem) } td { (package.locations.join(", ")) }
                 } } }
             }
         }
@@ -277,15 +291,21 @@ mod tests {
             name: name.into(),
             version: version.into(),
             arch: "amd64".into(),
+            ..v1::Package::default()
         };
         let old = [package("a", "1"), package("b", "1"), package("c", "1")];
-        let new = [package("a", "1"), package("b", "2"), package("d", "1")];
+        let new = [
+            package("a", "1"),
+            package("b", "1"),
+            package("b", "2"),
+            package("d", "1"),
+        ];
         assert_eq!(
             changed(&old, &new),
             [
-                ("b", Some("1"), Some("2")),
-                ("c", Some("1"), None),
-                ("d", None, Some("1"))
+                ("b", Some("1".into()), Some("1, 2".into())),
+                ("c", Some("1".into()), None),
+                ("d", None, Some("1".into()))
             ]
         );
     }

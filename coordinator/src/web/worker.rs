@@ -41,6 +41,7 @@ fn owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
             TaskOwner::Fleet(fleet) => format!("/fleets/{fleet}"),
             TaskOwner::Command(fleet) => format!("/fleets/{fleet}#commands"),
             TaskOwner::DeletedVersion(_) => "/images".to_owned(),
+            TaskOwner::Rescan(version) => format!("/images/{}/{}", version.image, version.number),
         };
         Some((id.clone(), page))
     });

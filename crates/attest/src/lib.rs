@@ -22,6 +22,7 @@ pub mod dsse;
 pub mod hash;
 pub mod key;
 pub mod licence;
+pub mod package;
 pub mod provenance;
 pub mod sbom;
 pub mod verify;

@@ -87,7 +87,7 @@ pub struct BakedImage {
     /// images baked before provenance was supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Digest>,
-    /// Results of the scans that ran before publication.
+    /// Results of the latest scans: those before publication, or those of a rescan.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scans: Vec<ScanResult>,
     /// The disk snapshot of an image baked on Azure. `disk` then addresses this record, and the
@@ -162,7 +162,7 @@ pub struct AzureDisk {
     pub os: OsFamily,
 }
 
-/// The result of a passed scan.
+/// The result of a scan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanResult {
     /// The version that has the scanner, such as `scanners:3`.
@@ -171,6 +171,9 @@ pub struct ScanResult {
     pub report: Digest,
     /// When it ended, by its worker's clock.
     pub at: Timestamp,
+    /// How the scanner ended, if it rejected the image. Only a rescan has such a result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 /// Addresses of an image's SBOMs.

@@ -233,6 +233,8 @@ features! {
         RegistryImages = "registry-images",
         /// Fleets run hooks, jobs and manual commands in temporary instances.
         FleetCommands = "fleet-commands",
+        /// Published versions are scanned again, on a schedule or on request.
+        Rescans = "rescans",
         /// A bake has stages, whose steps run beside those of the image.
         BuildStages = "build-stages",
         /// A team shares an image with other teams, whose pipelines build on it.

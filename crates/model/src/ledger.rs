@@ -54,6 +54,7 @@ mod replacement;
 mod replica;
 mod request;
 mod requirements;
+mod rescan;
 mod reserved;
 mod resources;
 mod retire;
@@ -129,6 +130,7 @@ pub use release_choice::{SettingsChoice, SettingsIntent};
 pub use replacement::FailedReplacement;
 pub use replica::{ReplicaState, ReplicaWait};
 pub use request::{REQUEST_MEMORY, REQUESTS_MAX, RememberedReply, RequestKey};
+pub use rescan::{RescanState, ScanStatus};
 pub use resources::{FleetRecord, FleetTarget, RanWell, RepositoryRecord, TeamRecord};
 pub use retry::{RetryProblem, RetryRun, RetrySource};
 pub use revisions::{

@@ -54,7 +54,9 @@ impl PriorityBand {
                 PriorityBand::Interactive
             }
             TaskOwner::Run(_) if task.priority >= Priority::Normal.number() => PriorityBand::Normal,
-            TaskOwner::Run(_) | TaskOwner::DeletedVersion(_) => PriorityBand::Batch,
+            TaskOwner::Run(_) | TaskOwner::DeletedVersion(_) | TaskOwner::Rescan(_) => {
+                PriorityBand::Batch
+            }
         }
     }
 

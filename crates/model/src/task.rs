@@ -154,6 +154,8 @@ pub enum TaskOwner {
     DeletedVersion(VersionRef),
     /// An execution of this fleet. Since [`crate::feature::Feature::FleetCommands`].
     Command(FleetName),
+    /// A published version that is scanned again. Since [`crate::feature::Feature::Rescans`].
+    Rescan(VersionRef),
 }
 
 /// Identifies the gallery copies of a deleted version.

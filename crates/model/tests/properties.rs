@@ -564,6 +564,7 @@ fn test() -> impl Strategy<Value = TestSpec> {
                     channel,
                     command,
                     timeout,
+                    rescan: Some(timeout).filter(|span| span.duration().as_secs() >= 60),
                 })
             }
         ),

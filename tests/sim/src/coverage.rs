@@ -207,6 +207,7 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("DeleteChannel", "not found"),
     ("ShareImage", "done"),
     ("ShareImage", "not found"),
+    ("StartRescan", "wrong state"),
     ("ExpireVersions", "done"),
     ("ScaleFleet", "done"),
     ("ForgetLayers", "done"),
@@ -283,6 +284,7 @@ const COMMANDS: &[&str] = &[
     "StartCommand",
     "CancelCommand",
     "ShareImage",
+    "StartRescan",
 ];
 
 /// The name of a kind of command.

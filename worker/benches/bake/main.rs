@@ -303,6 +303,7 @@ impl Bench {
             let began = Instant::now();
             let image = self.image(&source).await?;
             let assignment = self.farm.assignment(WorkOrder::Test {
+                is_rescan: false,
                 tests: source.pipeline.test.clone(),
                 image: Box::new(image),
                 images: Vec::new(),

@@ -25,6 +25,46 @@ const REPORT_MAX: usize = 16 << 20;
 /// Maximum report lines in the log. The full report is stored with the version.
 const LINES_SHOWN: usize = 200;
 
+/// A scanner's output and verdict.
+pub(super) struct ScannerRun {
+    scanner: String,
+    report: Vec<u8>,
+    /// Set if the scanner rejected the image.
+    rejection: Option<AttemptError>,
+}
+
+impl ScannerRun {
+    /// Fails if the scanner rejected the image.
+    pub(super) fn passed(self) -> Result<ScannerRun, AttemptError> {
+        match self.rejection {
+            Some(rejection) => Err(rejection),
+            None => Ok(self),
+        }
+    }
+
+    /// Stores the report.
+    pub(super) async fn store(self, tester: &ImageTester) -> Result<ScanResult, AttemptError> {
+        let failure = match self.rejection {
+            None => None,
+            // The last line of errors tells a finding from a scanner that could not get its data.
+            Some(AttemptError::Failed { reason, details }) => Some(match details.last() {
+                Some(line) => format!("{reason}: {line}"),
+                None => reason,
+            }),
+            Some(other) => return Err(other),
+        };
+        let (store, report) = (tester.store.clone(), self.report);
+        let storing = move || store.put_bytes(&report);
+        let stored = tester.tasks.blocking("keep-report", storing).await?;
+        Ok(ScanResult {
+            scanner: self.scanner,
+            report: stored.map_err(|err| AttemptError::error(&err))?.blob,
+            at: tester.clock.wall(),
+            failure,
+        })
+    }
+}
+
 /// Runs the scanner, whose exit status decides whether the image passes.
 pub(super) async fn run(
     tester: &ImageTester,
@@ -33,7 +73,7 @@ pub(super) async fn run(
     test: &ScanTest,
     image: &BakedImage,
     images: &[NamedImage],
-) -> Result<ScanResult, AttemptError> {
+) -> Result<ScannerRun, AttemptError> {
     let named = scanner_image(attempt, test, images)?;
     let bills = image
         .bills
@@ -90,16 +130,12 @@ pub(super) async fn run(
             .log
             .line(number, oast_artifacts::LogStream::Stdout, line);
     }
-    if !finished.exit.success() {
-        return Err(tester.step_context.command_failure(order, &finished));
-    }
-    let store = tester.store.clone();
-    let keeping = move || store.put_bytes(&finished.stdout);
-    let report = tester.tasks.blocking("keep-report", keeping).await?;
-    Ok(ScanResult {
+    let is_rejected = !finished.exit.success();
+    let rejection = is_rejected.then(|| tester.step_context.command_failure(order, &finished));
+    Ok(ScannerRun {
         scanner: named.version.to_string(),
-        report: report.map_err(|err| AttemptError::error(&err))?.blob,
-        at: tester.clock.wall(),
+        report: finished.stdout,
+        rejection,
     })
 }
 

@@ -156,6 +156,7 @@ impl Bench {
         let problems = format!("{:?}", parsed.problems);
         let pipeline = parsed.value.context(problems)?;
         let assignment = self.farm.assignment(WorkOrder::Test {
+            is_rescan: false,
             tests: pipeline.test,
             image: Box::new(image.clone()),
             images,

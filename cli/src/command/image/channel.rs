@@ -90,11 +90,11 @@ pub struct DeleteImageArgs {
 pub struct VersionArgs {
     /// web:3 or web@channel
     #[arg(value_name = "NAME:V|NAME@CHANNEL")]
-    version: String,
+    pub(super) version: String,
     #[command(flatten)]
-    connect: ConnectArgs,
+    pub(super) connect: ConnectArgs,
     #[command(flatten)]
-    output: OutputArgs,
+    pub(super) output: OutputArgs,
 }
 
 async fn move_channel(
@@ -273,6 +273,7 @@ pub async fn instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let request = v1::FindInstancesRequest {
         version: args.version.clone(),
+        package: String::new(),
     };
     let found = client
         .call(|member| {

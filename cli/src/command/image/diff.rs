@@ -133,11 +133,12 @@ fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<D
         let packages = version.packages.iter();
         packages
             .map(|package| {
-                (
-                    package.name.clone(),
-                    package.arch.clone(),
-                    package.version.clone(),
-                )
+                // Equal names of different ecosystems are different packages.
+                let name = match package.locations.is_empty() {
+                    true => package.name.clone(),
+                    false => format!("{}:{}", package.ecosystem, package.name),
+                };
+                (name, package.arch.clone(), package.version.clone())
             })
             .collect()
     };

@@ -281,13 +281,27 @@ async fn images(table: &mut Table) {
         images.read_document,
         read()
     );
-    let find = || v1::FindInstancesRequest { version: web() };
+    let find = || v1::FindInstancesRequest {
+        version: web(),
+        package: String::new(),
+    };
     row!(
         table,
         "Images.FindInstances",
         "-nnyyyy",
         images.find_instances,
         find()
+    );
+    let rescan = || v1::RescanVersionRequest {
+        version: web(),
+        ..v1::RescanVersionRequest::default()
+    };
+    row!(
+        table,
+        "Images.RescanVersion",
+        "-nndyyy",
+        images.rescan_version,
+        rescan()
     );
     let channel = || v1::MoveChannelRequest {
         image: "web".into(),

@@ -43,6 +43,7 @@ impl LeaderReconciler {
         let fleets = self.reconcile(look.view, time, look.wall);
         self.assign_watches(look.view);
         self.expire_versions(look.view, look.now);
+        self.start_rescans(look.view, time, look.now);
         // Cron schedules use wall-clock time.
         let calendar = self.fire_calendars(look.view, look.wall);
         let calendar = calendar.min(self.start_jobs(look.view, look.wall));

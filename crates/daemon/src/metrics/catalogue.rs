@@ -317,6 +317,8 @@ catalogue! {
         "Image versions that have neither expired nor been deleted.";
     SharedImageFleets = Gauge, "oast_shared_image_fleets", ["image", "state"],
         "Fleets whose stable version is built on a shared image, by the state of that base (current, outdated, revoked).";
+    ImageScans = Gauge, "oast_image_scans", ["team", "result"],
+        "Scanned image versions that are in use, by latest result (passed, failed, errored).";
     GalleryRemovals = Gauge, "oast_gallery_removals", ["team", "state"],
         "Deleted versions that are still in an Azure gallery, by state (pending, failing).";
     RepositoriesFailing = Gauge, "oast_repositories_failing", ["team"],

@@ -30,6 +30,7 @@ impl Ledger {
             (TaskOwner::Fleet(_), _) => (None, self.work_of_batch(task)?),
             (TaskOwner::DeletedVersion(_), _) => (None, self.work_of_removal(task)?),
             (TaskOwner::Command(_), _) => self.work_of_command(task)?,
+            (TaskOwner::Rescan(version), _) => (None, self.work_of_rescan(version)?),
         };
         let trace = run.and_then(|id| self.runs.get(&id)).map(Run::span);
         Some(TaskAssignment {
@@ -139,6 +140,7 @@ impl Ledger {
                     images: self.named_images(run, tests.iter().filter_map(TestSpec::image)),
                     tests,
                     image: Box::new(run.image()?.clone()),
+                    is_rescan: false,
                 }
             }
             TaskKind::Publish(region) | TaskKind::Replicate(region) => {

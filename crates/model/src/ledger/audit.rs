@@ -435,6 +435,7 @@ impl Ledger {
                 let team = self.images.get(image).map(|image| image.team.clone());
                 ("moved", (format!("{image}@{channel}{to}"), team), None)
             }
+            Command::StartRescan { version: named } => ("rescanned", version(named), None),
             Command::RevokeVersion {
                 version: named,
                 reason,

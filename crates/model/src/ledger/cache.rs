@@ -85,6 +85,7 @@ impl Ledger {
             | TaskOwner::Rollout(_)
             | TaskOwner::Fleet(_)
             | TaskOwner::Command(_)
+            | TaskOwner::Rescan(_)
             | TaskOwner::DeletedVersion(_) => None,
         });
         let holder = lease.map(|lease| &lease.worker);

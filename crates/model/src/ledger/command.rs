@@ -496,6 +496,12 @@ pub enum Command {
         /// The grants to add or end.
         change: AudienceChange,
     },
+    /// Scans a published version again. The leader's proposal has an effect only if the rescan is
+    /// due. Members below cluster version 4 never receive it.
+    StartRescan {
+        /// The version.
+        version: VersionRef,
+    },
 }
 
 /// Starts a run.
@@ -647,6 +653,7 @@ impl Command {
             Command::StartCommand { .. } => 57,
             Command::CancelCommand { .. } => 58,
             Command::ShareImage { .. } => 59,
+            Command::StartRescan { .. } => 60,
         }
     }
 
@@ -739,7 +746,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 59;
+    pub const LAST_KIND: u32 = 60;
 }
 
 /// The result of an accepted command.

@@ -281,6 +281,7 @@ impl Ledger {
                 self.require_leader(who)?;
                 expiry::expire(self, cx, &image, &numbers)
             }
+            Command::StartRescan { version } => super::rescan::start(self, cx, who, &version),
             Command::RecordGallery => {
                 self.require_leader(who)?;
                 Ok(unpublish::record_gallery(self))

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApplyContext, CommandRejection, ImageAudience, KeepRule, Ledger, ReplicaState, Revocation, Run,
-    expiry, revoke,
+    ApplyContext, CommandRejection, ImageAudience, KeepRule, Ledger, ReplicaState, RescanState,
+    Revocation, Run, expiry, revoke,
 };
 use crate::bake::BakedImage;
 use crate::feature::Feature;
@@ -91,6 +91,9 @@ pub struct ImageVersion {
     /// The services and commands that its pipeline declared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub app: Option<Box<AppSpec>>,
+    /// The scans of its pipeline, which can run again. Since [`Feature::Rescans`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rescan: Option<Box<RescanState>>,
 }
 
 impl Ledger {
@@ -237,6 +240,7 @@ pub(super) fn publish(
         published: None,
         replica,
         app: pipeline.app.clone(),
+        rescan: RescanState::of(&pipeline.test, cx.now).filter(|_| ledger.has(Feature::Rescans)),
     };
     if ledger.has(Feature::FleetPolicies) {
         added.published = Some(VersionPublication {

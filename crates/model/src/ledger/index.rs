@@ -379,9 +379,10 @@ impl TaskIndex {
         let age = match &task.owner {
             TaskOwner::Run(run) => run.0,
             TaskOwner::Rollout(rollout) => rollout.0,
-            TaskOwner::Fleet(_) | TaskOwner::DeletedVersion(_) | TaskOwner::Command(_) => {
-                task.id.seq
-            }
+            TaskOwner::Fleet(_)
+            | TaskOwner::DeletedVersion(_)
+            | TaskOwner::Rescan(_)
+            | TaskOwner::Command(_) => task.id.seq,
         };
         let turn = QueueOrder { age, task: task.id };
         let lane = QueueLane {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ApplyContext, CommandRejection, CommandReply, Ledger, ancestry, batch, cache, execution,
-    reference, removed, reserved, revoke, run, step_order, teardown, unpublish, unreleased,
+    reference, removed, rescan, reserved, revoke, run, step_order, teardown, unpublish, unreleased,
 };
 use crate::feature::Feature;
 use crate::ids::{LeaseToken, RunId, TaskId};
@@ -424,6 +424,7 @@ fn finished(
                 TaskOwner::Command(fleet) => {
                     execution::task_ended(ledger, cx, &fleet, id, Ok(*output));
                 }
+                TaskOwner::Rescan(version) => rescan::finish(ledger, cx, &version, Ok(*output)),
                 TaskOwner::DeletedVersion(_) => {
                     ledger.tasks.remove(&id);
                 }
@@ -560,6 +561,7 @@ fn give_up(
             batch::batch_failed(ledger, cx, rollout, id, reason);
         }
         TaskOwner::Fleet(fleet) => batch::repair_done(ledger, cx, &fleet, id, None),
+        TaskOwner::Rescan(version) => rescan::finish(ledger, cx, &version, Err(reason)),
         TaskOwner::DeletedVersion(_) => unpublish::retry_later(ledger, cx, id),
         TaskOwner::Command(fleet) => execution::task_ended(ledger, cx, &fleet, id, Err(reason)),
     }
@@ -626,7 +628,7 @@ pub(super) fn touch(ledger: &mut Ledger, cx: &ApplyContext, owner: &TaskOwner) {
                 fleet.changed = cx.seq;
             }
         }
-        TaskOwner::DeletedVersion(_) => {}
+        TaskOwner::DeletedVersion(_) | TaskOwner::Rescan(_) => {}
     }
 }
 

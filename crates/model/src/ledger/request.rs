@@ -118,6 +118,7 @@ fn content(ledger: &Ledger, command: &Command) -> Option<u64> {
             ..
         } => hash(&(image, channel, pinned)),
         Command::RevokeVersion { version, reason } => hash(&(&version.image, reason.is_some())),
+        Command::StartRescan { version } => hash(&version.image),
         Command::DeleteVersion { version, .. } => hash(&version.image),
         Command::DeleteChannel { image, channel } => hash(&(image, channel)),
         Command::ShareImage { image, change } => hash(&(image, change)),

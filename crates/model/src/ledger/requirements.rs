@@ -35,7 +35,8 @@ impl Ledger {
                 class.guest = pipeline.and_then(GuestKind::of);
             }
             TaskKind::Test => {
-                class.arch = local_bake.map(|bake| bake.arch);
+                let arch = local_bake.map(|bake| bake.arch);
+                class.arch = arch.or_else(|| self.arch_of_rescan(task));
                 class.guest = pipeline.and_then(GuestKind::of);
             }
             TaskKind::Publish(region) => {
@@ -183,6 +184,7 @@ impl Ledger {
             TaskOwner::Run(run) => self.runs.get(run)?.pipeline.as_deref(),
             TaskOwner::Rollout(_)
             | TaskOwner::Fleet(_)
+            | TaskOwner::Rescan(_)
             | TaskOwner::DeletedVersion(_)
             | TaskOwner::Command(_) => None,
         }

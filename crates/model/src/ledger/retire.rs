@@ -2,7 +2,7 @@
 //! name. Artifacts stay until the store collects them.
 
 use super::{
-    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Run, ancestry,
+    ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger, Run, ancestry, rescan,
     revoke_version, unpublish,
 };
 use crate::feature::Feature;
@@ -150,6 +150,7 @@ fn run_uses(ledger: &Ledger, run: &Run, version: &VersionRef) -> bool {
 /// Removes a version and every reference to it, because its number is used again if the image's name
 /// is.
 pub(super) fn remove_version(ledger: &mut Ledger, version: &VersionRef) {
+    rescan::discard(ledger, version);
     ancestry::bypass(ledger, version);
     revoke_version::hand_down(ledger, version);
     if let Some(removed) = ledger.versions.remove(version) {

@@ -52,6 +52,7 @@ mod recreated;
 mod releases;
 mod replaced;
 mod requests;
+mod rescans;
 mod revoked;
 mod rollbacks;
 mod scaling;

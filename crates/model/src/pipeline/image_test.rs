@@ -15,6 +15,10 @@ pub const BOOT_TIMEOUT: TimeSpan = TimeSpan::from_secs(3 * 60);
 pub const REQUEST_TIMEOUT: TimeSpan = TimeSpan::from_secs(2);
 /// The maximum timeout of a boot test or a scan.
 const BOOT_TIMEOUT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
+/// The shortest interval of rescans.
+const RESCAN_MIN: TimeSpan = TimeSpan::from_secs(60);
+/// The longest interval of rescans.
+const RESCAN_MAX: TimeSpan = TimeSpan::from_secs(90 * 24 * 60 * 60);
 pub(super) const REQUEST_DURATION: DurationIn = DurationIn(
     "a request's timeout",
     TimeSpan::from_millis(1),
@@ -99,6 +103,12 @@ pub struct ScanTest {
     /// Maximum duration of the scan.
     #[key(DurationIn("a scan's timeout", ONE_SECOND, BOOT_TIMEOUT_MAX), default = SCAN_TIMEOUT)]
     pub timeout: TimeSpan,
+    /// Interval at which a published version is scanned again while a channel points to it or a
+    /// fleet runs it, such as `1d`. Default: only on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(DurationIn("the interval of rescans", RESCAN_MIN, RESCAN_MAX))]
+    #[since(Feature::Rescans)]
+    pub rescan: Option<TimeSpan>,
 }
 
 /// A test that boots the image.

@@ -348,6 +348,9 @@ pub enum WorkOrder {
         /// The images that the tests refer to, resolved from their current channels.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         images: Vec<NamedImage>,
+        /// The image is already published, so a scanner's rejection is a result and not a failure.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_rescan: bool,
     },
     /// Make the image available in a region.
     Publish {

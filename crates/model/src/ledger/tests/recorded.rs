@@ -566,6 +566,7 @@ fn everything() -> World {
         numbers: BTreeSet::from([1]),
     });
     hooks::run_commands(&mut world);
+    rescans::record(&mut world);
     sharing::record(&mut world);
     world
 }

@@ -150,6 +150,7 @@ fn release(rng: &mut Rng, plan: &Plan, ledger: &Ledger) -> Command {
             reason: rng.chance(500).then(|| "it leaks".to_owned()),
             version,
         },
+        _ if ledger.has(Feature::Rescans) && rng.chance(200) => Command::StartRescan { version },
         _ if ledger.has(Feature::ImageRetirement) && rng.chance(300) => Command::DeleteChannel {
             image: version.image,
             channel: name("candidate"),

@@ -1,0 +1,115 @@
+//! `oast image instances`: where a version or a package runs.
+
+use std::fmt::Write as _;
+
+use oast_attest::package::PackageQuery;
+use oast_daemon::exit::ProcessExit;
+use oast_proto::v1;
+
+use super::channel::{self, VersionArgs};
+use crate::context::ConnectArgs;
+use crate::fail::CliError;
+use crate::json;
+use crate::output::{OutputArgs, plain, table};
+
+/// Arguments of `oast image instances`.
+#[derive(Debug, clap::Args)]
+pub struct InstancesArgs {
+    /// web:3 or web@channel
+    #[arg(
+        value_name = "NAME:V|NAME@CHANNEL",
+        required_unless_present = "package"
+    )]
+    version: Option<String>,
+    /// List where a package runs, such as lodash, log4j-core@2.14.* or pypi:django
+    #[arg(long, value_name = "[TYPE:]NAME[@VERSION]", value_parser = package_argument)]
+    package: Option<String>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+fn package_argument(text: &str) -> Result<String, &'static str> {
+    PackageQuery::parse(text).map(|_| text.to_owned())
+}
+
+/// Runs `oast image instances`.
+pub async fn instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
+    let version = args.version.clone().unwrap_or_default();
+    let Some(package) = &args.package else {
+        let args = VersionArgs {
+            version,
+            connect: args.connect.clone(),
+            output: args.output,
+        };
+        return channel::instances(&args).await;
+    };
+    let client = args.connect.client()?;
+    let request = v1::FindInstancesRequest {
+        version,
+        package: package.clone(),
+    };
+    let found = client
+        .call(|member| {
+            let request = request.clone();
+            async move { member.images().find_instances(request).await }
+        })
+        .await;
+    // An earlier leader ignores the package, and then refuses the empty version.
+    let is_outdated = match &found {
+        Ok(found) => found.package.is_empty(),
+        Err(status) => request.version.is_empty() && status.code() == tonic::Code::InvalidArgument,
+    };
+    if is_outdated {
+        let error = CliError::failed("this farm cannot search for packages");
+        return Err(error.hint("upgrade its members").into());
+    }
+    let found = json::FindInstancesResponse::from(found?);
+    args.output
+        .one(package, &found, || render(package, &found))?;
+    Ok(ProcessExit::Ok)
+}
+
+fn render(query: &str, found: &json::FindInstancesResponse) -> String {
+    let rows = found.packages.iter().filter_map(|used| {
+        let package = used.package.as_ref()?;
+        Some([
+            used.fleet.clone(),
+            used.version.clone(),
+            used.instances.len().to_string(),
+            package.name.clone(),
+            package.version.clone(),
+            package.ecosystem.clone(),
+            package.locations.join(", "),
+        ])
+    });
+    let heading = [
+        "FLEET",
+        "IMAGE",
+        "INSTANCES",
+        "PACKAGE",
+        "VERSION",
+        "TYPE",
+        "FOUND IN",
+    ];
+    let mut text = match found.packages.is_empty() {
+        true => format!("No fleet runs a version that lists {}.\n", plain(query)),
+        false => table(heading, rows),
+    };
+    if found.truncated {
+        text.push_str("Further matches are left out; search for a longer name or a version.\n");
+    }
+    for (label, names) in [
+        ("Not currently observed", &found.unseen),
+        (
+            "No list of application packages; bake again",
+            &found.unlisted,
+        ),
+    ] {
+        if !names.is_empty() {
+            let _ = writeln!(text, "{label}: {}", plain(&names.join(", ")));
+        }
+    }
+    text
+}

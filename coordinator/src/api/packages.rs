@@ -1,0 +1,148 @@
+//! The package lists of versions, and the fleets on which a package runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use oast_artifacts::Digest;
+use oast_attest::package::{ListedPackage, PackageQuery};
+use oast_model::fleet::VersionRef;
+use oast_model::ledger::Ledger;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::auth::ApiCaller;
+use super::{ApiService, sharing, status};
+
+/// Maximum size of an image's package list.
+const PACKAGES_BYTES: u64 = 64 << 20;
+/// Maximum number of entries in the answer to a search.
+const USES_MAX: usize = 1000;
+/// Maximum number of locations in each of them.
+const LOCATIONS_MAX: usize = 5;
+
+/// The names of the instances that run each version, by fleet.
+type InstancesByVersion = BTreeMap<VersionRef, BTreeMap<String, Vec<String>>>;
+
+impl ApiService {
+    /// Reads a version's package list from the store.
+    pub(super) async fn package_list(&self, blob: Digest) -> Result<Vec<ListedPackage>, Status> {
+        let list = self.read_package_list(blob).await?;
+        list.map_err(|err| status::internal(&err))
+    }
+
+    /// The outer error is that of an unavailable store, and the inner one that of this list.
+    async fn read_package_list(
+        &self,
+        blob: Digest,
+    ) -> Result<std::io::Result<Vec<ListedPackage>>, Status> {
+        let store = self.artifacts.clone();
+        let reading = move || -> std::io::Result<Vec<ListedPackage>> {
+            let list = store.read_blob(blob, PACKAGES_BYTES);
+            let list = list.map_err(std::io::Error::other)?;
+            Ok(serde_json::from_slice(&list)?)
+        };
+        self.on_store("read-packages", reading).await
+    }
+
+    /// Finds the caller's fleets whose versions have a package. Only the leader has instance state.
+    pub(super) async fn find_package_on_leader(
+        &self,
+        caller: &ApiCaller,
+        asked: &v1::FindInstancesRequest,
+    ) -> Result<v1::FindInstancesResponse, Status> {
+        let query = PackageQuery::parse(&asked.package);
+        let query = query.map_err(|why| status::invalid("package", why))?;
+        let view = self.farm.read().await?;
+        let (mut running, unseen) = self.instances_by_version(&view, caller);
+        if !asked.version.is_empty() {
+            let version = sharing::find_readable(&view, &asked.version, caller)?;
+            let family = view.descendants(&version.version);
+            running.retain(|version, _| family.contains(version));
+        }
+        let mut found = v1::FindInstancesResponse {
+            unseen,
+            package: asked.package.clone(),
+            ..v1::FindInstancesResponse::default()
+        };
+        let mut affected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+        for (version, fleets) in running {
+            // One lost list must not hide the other answers during an incident.
+            let blob = view.versions().get(&version).map(|one| one.image.packages);
+            let list = match blob {
+                Some(blob) => self.read_package_list(blob).await?.unwrap_or_default(),
+                None => Vec::new(),
+            };
+            if list.iter().all(|package| package.ecosystem.is_none()) {
+                found.unlisted.push(version.to_string());
+            }
+            for mut package in list.into_iter().filter(|one| query.matches(one)) {
+                package.locations.truncate(LOCATIONS_MAX);
+                for (fleet, instances) in &fleets {
+                    let names = affected.entry(fleet.clone()).or_default();
+                    names.extend(instances.iter().cloned());
+                    if found.packages.len() == USES_MAX {
+                        found.truncated = true;
+                        continue;
+                    }
+                    found.packages.push(v1::PackageUse {
+                        fleet: fleet.clone(),
+                        version: version.to_string(),
+                        instances: instances.clone(),
+                        package: Some(message(package.clone())),
+                    });
+                }
+            }
+        }
+        found.packages.sort_by(|a, b| a.fleet.cmp(&b.fleet));
+        for (fleet, instances) in affected {
+            found.fleets.push(v1::AffectedFleet {
+                fleet,
+                instances: instances.into_iter().collect(),
+                ..v1::AffectedFleet::default()
+            });
+        }
+        Ok(found)
+    }
+
+    /// What the caller's fleets run or would start, and which of them are not observed.
+    fn instances_by_version(
+        &self,
+        view: &Ledger,
+        caller: &ApiCaller,
+    ) -> (InstancesByVersion, Vec<String>) {
+        let (mut running, mut unseen) = (InstancesByVersion::new(), Vec::new());
+        for (name, fleet) in view.fleets().iter() {
+            if !caller.can_view(&fleet.spec.team) {
+                continue;
+            }
+            let seen = self.live_state.observation(name);
+            let seen = seen.filter(|seen| seen.error.is_none());
+            if seen.is_none() && fleet.total() > 0 {
+                unseen.push(name.to_string());
+            }
+            let target = fleet.target.as_ref().filter(|_| seen.is_none());
+            for version in fleet.good.iter().chain(target.map(|one| &one.version)) {
+                let fleets = running.entry(version.clone()).or_default();
+                fleets.entry(name.to_string()).or_default();
+            }
+            for instance in seen.iter().flat_map(|seen| &seen.instances) {
+                if let Some(version) = &instance.version {
+                    let fleets = running.entry(version.clone()).or_default();
+                    let instances = fleets.entry(name.to_string()).or_default();
+                    instances.push(instance.name.to_string());
+                }
+            }
+        }
+        (running, unseen)
+    }
+}
+
+/// Converts an entry of a package list.
+pub(super) fn message(package: ListedPackage) -> v1::Package {
+    v1::Package {
+        name: package.name,
+        version: package.version,
+        arch: package.arch,
+        ecosystem: package.ecosystem.unwrap_or_default(),
+        locations: package.locations,
+    }
+}
