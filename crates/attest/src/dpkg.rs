@@ -1,5 +1,7 @@
 //! The packages of a Debian or Ubuntu root, from dpkg's own list.
 
+use serde::{Deserialize, Serialize};
+
 use crate::control::stanzas;
 use crate::licence::DeclaredLicence;
 
@@ -7,7 +9,7 @@ use crate::licence::DeclaredLicence;
 pub const STATUS: &str = "var/lib/dpkg/status";
 
 /// One installed package.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DpkgPackage {
     /// The package name.
     pub name: String,
@@ -22,6 +24,7 @@ pub struct DpkgPackage {
     /// The package's maintainer in the distribution.
     pub maintainer: String,
     /// The licence from its copyright file, if that file is machine-readable.
+    #[serde(skip)]
     pub licence: Option<DeclaredLicence>,
 }
 
@@ -35,12 +38,21 @@ impl DpkgPackage {
 /// The installed packages in a `status` file, sorted by name, architecture and version. Removed
 /// packages with leftover configuration are omitted.
 pub fn installed_packages(status: &str) -> Vec<DpkgPackage> {
+    packages(status, false)
+}
+
+/// The packages in a file of a distroless image's `status.d`, which need not state their status.
+pub(crate) fn unpacked_packages(status: &str) -> Vec<DpkgPackage> {
+    packages(status, true)
+}
+
+fn packages(status: &str, is_status_optional: bool) -> Vec<DpkgPackage> {
     let mut packages: Vec<DpkgPackage> = stanzas(status)
         .into_iter()
         .filter_map(|stanza| {
-            stanza
-                .get("status")?
-                .ends_with(" installed")
+            let status = stanza.get("status");
+            status
+                .map_or(is_status_optional, |status| status.ends_with(" installed"))
                 .then_some(())?;
             let take = |name: &str| stanza.get(name).cloned();
             let name = take("package")?;

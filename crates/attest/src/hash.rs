@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use ring::digest;
+use serde::{Deserialize, Serialize};
 
 /// Hashes of one file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileHashes {
     /// In hexadecimal.
     pub sha256: String,

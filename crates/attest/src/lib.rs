@@ -1,7 +1,8 @@
 //! Image attestations: SBOMs, signed provenance, and their verification.
 //!
 //! ```text
-//! dpkg status, copyright files, copied files --sbom--> CycloneDX 1.6, SPDX 2.3
+//! package databases, manifests, archives, programs --inventory--> packages
+//! packages, copied files --sbom--> CycloneDX 1.6, SPDX 2.3
 //! the ledger's record of a bake --provenance--> in-toto statement --dsse--> signed envelope
 //! envelope, key, disk, SBOMs --verify--> a list of verified claims
 //! ```
@@ -20,8 +21,10 @@ mod control;
 pub mod dpkg;
 pub mod dsse;
 pub mod hash;
+pub mod inventory;
 pub mod key;
 pub mod licence;
+pub mod os;
 pub mod package;
 pub mod provenance;
 pub mod sbom;

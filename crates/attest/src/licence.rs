@@ -95,9 +95,39 @@ fn spdx(name: &str) -> Option<String> {
         .or_else(|| family(&name))
 }
 
+/// The text as an SPDX expression, if it is one and all its licences are known. Validators refuse a
+/// whole document for one unknown identifier.
+pub(crate) fn spdx_expression(text: &str) -> Option<String> {
+    let spaced = text.replace('(', " ( ").replace(')', " ) ");
+    let (mut words, mut depth, mut needs_licence) = (Vec::new(), 0_usize, true);
+    for word in spaced.split_whitespace() {
+        let upper = word.to_ascii_uppercase();
+        match (upper.as_str(), needs_licence) {
+            ("(", true) => depth += 1,
+            (")", false) => depth = depth.checked_sub(1)?,
+            ("AND" | "OR", false) => needs_licence = true,
+            (_, true) => {
+                let short = word.trim_end_matches("-only").replace("-or-later", "+");
+                words.push(spdx(&short)?);
+                needs_licence = false;
+                continue;
+            }
+            (_, false) => return None,
+        }
+        words.push(upper);
+    }
+    let is_complete = depth == 0 && !needs_licence;
+    is_complete.then(|| words.join(" ").replace("( ", "(").replace(" )", ")"))
+}
+
 /// The combined licence that a copyright file declares for the package's files. None if the file is
 /// not DEP-5 or declares no licence.
 pub fn declared_licence(package: &str, copyright: &str) -> Option<DeclaredLicence> {
+    combine(package, &licence_lines(copyright)?)
+}
+
+/// The distinct `License:` lines that apply to files. None if the text is not DEP-5.
+pub(crate) fn licence_lines(copyright: &str) -> Option<BTreeSet<String>> {
     let stanzas = stanzas(copyright);
     let (header, rest) = stanzas.split_first()?;
     let format = header
@@ -107,10 +137,14 @@ pub fn declared_licence(package: &str, copyright: &str) -> Option<DeclaredLicenc
     // A paragraph without `Files` only holds the text of a licence that other paragraphs refer to.
     let of_files = rest.iter().filter(|stanza| stanza.contains_key("files"));
     let names = of_files.filter_map(|stanza| stanza.get("license"));
-    let names: BTreeSet<&String> = names.chain(header.get("license")).collect();
+    Some(names.chain(header.get("license")).cloned().collect())
+}
+
+/// The licence of a package whose copyright file has these lines.
+pub(crate) fn combine(package: &str, names: &BTreeSet<String>) -> Option<DeclaredLicence> {
     let mut references = BTreeMap::new();
     let mut expressions = BTreeSet::new();
-    for name in names.into_iter().filter(|name| !name.is_empty()) {
+    for name in names.iter().filter(|name| !name.is_empty()) {
         expressions.insert(synopsis(package, name, &mut references));
     }
     let many = expressions.len() > 1;

@@ -6,12 +6,17 @@ mod cyclonedx;
 mod purl;
 mod spdx;
 
+use serde::{Deserialize, Serialize};
+
 pub use cyclonedx::cyclonedx;
 pub use purl::purl;
 pub use spdx::spdx;
 
 use crate::dpkg::DpkgPackage;
 use crate::hash::FileHashes;
+use crate::inventory::LocatedPackage;
+use crate::os::OsRelease;
+use crate::package::{Ecosystem, ListedPackage};
 
 /// The contents of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,25 +33,16 @@ pub struct Sbom {
     pub created: String,
     /// The operating system.
     pub os: OsRelease,
-    /// Every package of the distribution, sorted.
+    /// The system's own dpkg packages, sorted.
     pub packages: Vec<DpkgPackage>,
+    /// The packages of applications, containers and other package managers, sorted.
+    pub others: Vec<LocatedPackage>,
     /// Every file that a step copied and that has not changed since, sorted by path.
     pub files: Vec<CopiedFile>,
 }
 
-/// The operating system, as described by its os-release file.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OsRelease {
-    /// Such as `debian`.
-    pub id: String,
-    /// Such as `12`; empty for a rolling release.
-    pub version: String,
-    /// The human-readable name.
-    pub pretty: String,
-}
-
 /// A file that came from the repository.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedFile {
     /// Relative to the root, without a leading slash.
     pub path: String,
@@ -56,38 +52,26 @@ pub struct CopiedFile {
     pub hashes: FileHashes,
 }
 
-impl OsRelease {
-    /// Parses an os-release file. Missing fields stay empty, except that the name defaults to
-    /// `linux`, as the os-release manual specifies.
-    pub fn read(text: &str) -> OsRelease {
-        let value = |key: &str| {
-            let value = text
-                .lines()
-                .find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
-            value
-                .unwrap_or_default()
-                .trim()
-                .trim_matches(['"', '\''])
-                .to_owned()
-        };
-        let id = value("ID");
-        OsRelease {
-            id: if id.is_empty() {
-                "linux".to_owned()
-            } else {
-                id
-            },
-            version: value("VERSION_ID"),
-            pretty: value("PRETTY_NAME"),
-        }
-    }
-
-    /// The distribution in package URL form: `debian-12`.
-    fn distro(&self) -> String {
-        match self.version.is_empty() {
-            true => self.id.clone(),
-            false => format!("{}-{}", self.id, self.version),
-        }
+impl Sbom {
+    /// The list that is stored with the image's version: the system's dpkg packages, then the others.
+    pub fn package_list(&self) -> Vec<ListedPackage> {
+        let system = self.packages.iter().map(|package| ListedPackage {
+            name: package.name.clone(),
+            version: package.version.clone(),
+            arch: package.arch.clone(),
+            ecosystem: Some(Ecosystem::Deb.as_str().to_owned()),
+            source: Some(package.source.clone()).filter(|source| *source != package.name),
+            locations: Vec::new(),
+        });
+        let others = self.others.iter().map(|other| ListedPackage {
+            name: other.package.name.clone(),
+            version: other.package.version.clone(),
+            arch: other.package.arch.clone(),
+            ecosystem: Some(other.package.ecosystem.as_str().to_owned()),
+            source: other.package.source.clone(),
+            locations: other.locations.clone(),
+        });
+        system.chain(others).collect()
     }
 }
 

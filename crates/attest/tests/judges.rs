@@ -26,10 +26,11 @@ use oast_attest::dsse;
 use oast_attest::hash::{FileHasher, sha256};
 use oast_attest::key::SigningKey;
 use oast_attest::licence;
+use oast_attest::os::OsRelease;
 use oast_attest::provenance::{
     self, BuildMetadata, BuilderIdentity, ProvenanceStatement, ResourceDescriptor, RunDetails,
 };
-use oast_attest::sbom::{CopiedFile, OsRelease, Sbom, cyclonedx, spdx};
+use oast_attest::sbom::{CopiedFile, Sbom, cyclonedx, spdx};
 
 /// The environment's `bin` folder.
 fn judges() -> Option<PathBuf> {
@@ -99,6 +100,7 @@ fn root(folder: &Path) -> Option<Sbom> {
         created: "2026-11-23T06:00:00Z".to_owned(),
         os: OsRelease::read(&release),
         packages,
+        others: Vec::new(),
         files: vec![CopiedFile {
             path: "srv/www/a page.html".to_owned(),
             size: 15,

@@ -5,6 +5,7 @@
 //! disks/<key>.json   its metadata: address in the store, digest, packages
 //! disks/<key>.tree   its chunk hashes, which speed up computing a child's digest
 //! disks/<key>.undo   what its topmost layers have overwritten
+//! disks/findings/    the packages in each layer, for SBOMs
 //! ```
 //!
 //! A rebake [derives](derive) its disk from the previous version's: it undoes the layers that differ
@@ -35,7 +36,7 @@ use oast_model::units::ByteSize;
 use serde::{Deserialize, Serialize};
 
 use super::cache::{CacheError, open_folder};
-use super::sbom;
+use super::sbom::{self, FindingCache};
 use derive::KnownContent;
 
 mod derive;
@@ -125,6 +126,7 @@ pub struct DiskCache {
     store: ArtifactStore,
     lru: Arc<LruCache>,
     file_systems: FileSystemMaker,
+    findings: FindingCache,
     /// The latest disk of each image, by the key of its base's disk.
     latest: Mutex<BTreeMap<Digest, Digest>>,
 }
@@ -149,6 +151,8 @@ pub struct DiskInputs {
     pub arch: Arch,
     /// Indices of the layers that `copy` steps produced, each with the blob of its contents.
     pub copied: Vec<(usize, Digest)>,
+    /// The layers' addresses in any order, to read files that this process cannot open.
+    pub manifests: Vec<Digest>,
     /// The date of its SBOMs.
     pub created: Timestamp,
 }
@@ -224,6 +228,7 @@ impl DiskCache {
             err,
         })?;
         Ok(DiskCache {
+            findings: FindingCache::new(folder.join("findings")),
             folder,
             store,
             lru,
@@ -283,7 +288,7 @@ impl DiskCache {
                 size: made.size,
                 digest: made.digest,
             };
-            return self.save_metadata(chain, path, stored);
+            return self.save_metadata(chain, path, stored, say);
         }
         self.report_eviction(&keys, say);
         let origin = self.find_origin(chain, &keys);
@@ -293,7 +298,7 @@ impl DiskCache {
             ensure_bootable(chain, path)?;
         }
         let stored = self.store_disk(path, known)?;
-        let made = self.save_metadata(chain, path, stored)?;
+        let made = self.save_metadata(chain, path, stored, say)?;
         // The entry has grown by its metadata.
         let _grown = self.lru.put(CacheEntryKind::Disk, path);
         self.remember_latest(&keys);
@@ -384,18 +389,17 @@ impl DiskCache {
         chain: &DiskInputs,
         path: &Utf8Path,
         stored: StoredDisk,
+        say: &dyn Fn(String),
     ) -> Result<BuiltDisk, MakeError> {
-        let packages = packages(chain)?;
-        let list = serde_json::to_vec(&packages).expect("packages are texts");
-        let bom = sbom::collect(&self.store, chain, stored.digest)?;
-        let bills = sbom::put(&self.store, &bom)?;
+        let sbom = sbom::of_layers(&self.store, &self.findings, chain, stored.digest)?;
+        sbom.warnings.into_iter().for_each(say);
         let made = BuiltDisk {
             disk: stored.blob,
             size: stored.size,
             digest: stored.digest,
-            packages: self.store.put_bytes(&list)?.blob,
-            package_count: u32::try_from(packages.len()).unwrap_or(u32::MAX),
-            bills,
+            packages: sbom.packages,
+            package_count: sbom.count,
+            bills: sbom.bills,
             created: Some(chain.created),
         };
         // Like the hashes, this file need not be durable.
@@ -467,7 +471,8 @@ fn key(chain: &DiskInputs, count: usize, maker: &DiskToolchain) -> Digest {
         base,
         arch,
         copied,
-        created: _, // Only in the SBOMs, which are written again if it differs.
+        manifests: _, // Another way to the same layers.
+        created: _,   // Only in the SBOMs, which are written again if it differs.
     } = chain;
     let DiskOptions {
         root_bytes,
@@ -504,25 +509,6 @@ fn read_metadata(raw: &Utf8Path) -> Option<BuiltDisk> {
 
 fn read_values(raw: &Utf8Path) -> Option<ChainingValues> {
     ChainingValues::decode(&fs::read(raw.with_extension("tree")).ok()?)
-}
-
-/// The packages that the topmost package database lists.
-fn packages(chain: &DiskInputs) -> Result<Vec<image::ImagePackage>, MakeError> {
-    const STATUS: &str = "var/lib/dpkg/status";
-    let top = chain
-        .layers
-        .iter()
-        .rev()
-        .find(|layer| layer.index.get(STATUS).is_some());
-    let Some(layer) = top else {
-        return Ok(Vec::new());
-    };
-    let path = layer.root.join(STATUS);
-    match fs::read(&path) {
-        Ok(status) => Ok(image::installed_packages(&String::from_utf8_lossy(&status))),
-        Err(err) if err.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(err) => Err(at("read", &path)(err)),
-    }
 }
 
 #[cfg(test)]

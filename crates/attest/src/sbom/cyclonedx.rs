@@ -2,9 +2,13 @@
 
 use serde_json::{Value, json};
 
+use super::purl::located_purl;
 use super::{CopiedFile, Sbom, purl};
 use crate::dpkg::DpkgPackage;
 use crate::hash::sha256;
+use crate::inventory::LocatedPackage;
+use crate::licence::spdx_expression;
+use crate::package::Ecosystem;
 
 /// Renders the document as indented JSON with a trailing newline.
 pub fn cyclonedx(bom: &Sbom) -> Vec<u8> {
@@ -20,6 +24,7 @@ pub fn cyclonedx(bom: &Sbom) -> Vec<u8> {
     });
     let mut components = vec![system(bom)];
     components.extend(bom.packages.iter().map(|package| library(bom, package)));
+    components.extend(bom.others.iter().enumerate().map(located));
     components.extend(bom.files.iter().map(file));
     let refs: Vec<&Value> = components.iter().map(|part| &part["bom-ref"]).collect();
     let dependencies = json!([{"ref": "image", "dependsOn": refs}]);
@@ -83,6 +88,32 @@ fn library(bom: &Sbom, package: &DpkgPackage) -> Value {
         {"name": "oast:deb:source", "value": package.source},
         {"name": "oast:deb:source-version", "value": package.source_version},
     ]);
+    part
+}
+
+fn located((index, located): (usize, &LocatedPackage)) -> Value {
+    let package = &located.package;
+    // A container and the system can have the same package, so its URL is not unique.
+    let mut part = json!({"type": "library", "bom-ref": format!("package-{index}")});
+    match package.name.split_once(':') {
+        Some((group, artifact)) if package.ecosystem == Ecosystem::Maven => {
+            part["group"] = group.into();
+            part["name"] = artifact.into();
+        }
+        _ => part["name"] = package.name.clone().into(),
+    }
+    part["version"] = package.version.clone().into();
+    if let Some(licence) = &package.licence {
+        part["licenses"] = match spdx_expression(licence) {
+            Some(id) if !id.contains([' ', '(']) => json!([{"license": {"id": id}}]),
+            Some(expression) => json!([{"expression": expression}]),
+            None => json!([{"license": {"name": licence}}]),
+        };
+    }
+    part["purl"] = located_purl(located).into();
+    let places = located.locations.iter();
+    let places: Vec<Value> = places.map(|path| json!({"location": path})).collect();
+    part["evidence"] = json!({"occurrences": places});
     part
 }
 

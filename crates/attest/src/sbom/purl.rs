@@ -2,8 +2,10 @@
 
 use std::fmt::Write as _;
 
-use super::OsRelease;
 use crate::dpkg::DpkgPackage;
+use crate::inventory::LocatedPackage;
+use crate::os::OsRelease;
+use crate::package::{Ecosystem, python_name};
 
 /// For example `pkg:deb/debian/zlib1g@1:1.2.13?arch=amd64&distro=debian-12&upstream=zlib`. The
 /// source package is included if it differs, because advisories refer to source packages.
@@ -26,6 +28,45 @@ pub fn purl(os: &OsRelease, package: &DpkgPackage) -> String {
         let _ = write!(url, "&upstream={}", percent_encode(source));
         if other_version {
             let _ = write!(url, "%40{}", percent_encode(source_version));
+        }
+    }
+    url
+}
+
+/// For example `pkg:npm/%40types/node@22.1.0`. A container's package names its own distribution.
+pub(super) fn located_purl(located: &LocatedPackage) -> String {
+    let package = &located.package;
+    let (mut name, mut version) = (package.name.clone(), package.version.as_str());
+    let mut epoch = None;
+    match package.ecosystem {
+        Ecosystem::Pypi => name = python_name(&name),
+        Ecosystem::Maven => name = name.replacen(':', "/", 1),
+        Ecosystem::Golang if name == "stdlib" => version = version.trim_start_matches("go"),
+        Ecosystem::Rpm => {
+            if let Some((first, rest)) = version.split_once(':') {
+                (epoch, version) = (Some(first.to_owned()), rest);
+            }
+        }
+        _ => {}
+    }
+    let vendor = located.os.as_ref().map(|os| match os.id.as_str() {
+        "rhel" => "redhat",
+        id => id,
+    });
+    let segments = vendor.into_iter().chain(name.split('/'));
+    let segments: Vec<String> = segments.map(percent_encode).collect();
+    let (kind, path) = (package.ecosystem.as_str(), segments.join("/"));
+    let mut url = format!("pkg:{kind}/{path}@{}", percent_encode(version));
+    let mut separator = '?';
+    for (key, value) in [
+        ("arch", Some(package.arch.clone())),
+        ("distro", located.os.as_ref().map(OsRelease::distro)),
+        ("epoch", epoch),
+        ("upstream", package.upstream.clone()),
+    ] {
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            let _ = write!(url, "{separator}{key}={}", percent_encode(&value));
+            separator = '&';
         }
     }
     url

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::purl::located_purl;
 use super::{CopiedFile, Sbom, purl};
 use crate::dpkg::DpkgPackage;
 use crate::hash::sha256;
+use crate::inventory::LocatedPackage;
+use crate::licence::spdx_expression;
 
 const IMAGE: &str = "SPDXRef-Image";
 const UNKNOWN: &str = "NOASSERTION";
@@ -19,6 +22,7 @@ pub fn spdx(bom: &Sbom) -> Vec<u8> {
             .iter()
             .map(|package| package_element(bom, package)),
     );
+    packages.extend(bom.others.iter().enumerate().map(located));
     let files: Vec<Value> = bom.files.iter().map(file).collect();
     let mut relations = vec![relation("SPDXRef-DOCUMENT", "DESCRIBES", IMAGE)];
     // A package may not contain files unless all of its files are listed, so the document describes
@@ -120,6 +124,33 @@ fn package_element(bom: &Sbom, package: &DpkgPackage) -> Value {
             "referenceLocator": purl(&bom.os, package),
         }],
     })
+}
+
+fn located((index, located): (usize, &LocatedPackage)) -> Value {
+    let package = &located.package;
+    let licence = package.licence.as_deref();
+    let expression = licence.and_then(spdx_expression);
+    let mut element = json!({
+        "SPDXID": format!("SPDXRef-Found-{index}"),
+        "name": package.name,
+        "versionInfo": package.version,
+        "supplier": UNKNOWN,
+        "sourceInfo": format!("found in {}", located.locations.join(", ")),
+        "downloadLocation": UNKNOWN,
+        "filesAnalyzed": false,
+        "licenseConcluded": UNKNOWN,
+        "licenseDeclared": expression.as_deref().unwrap_or(UNKNOWN),
+        "copyrightText": UNKNOWN,
+        "externalRefs": [{
+            "referenceCategory": "PACKAGE-MANAGER",
+            "referenceType": "purl",
+            "referenceLocator": located_purl(located),
+        }],
+    });
+    if let Some(licence) = licence.filter(|_| expression.is_none()) {
+        element["licenseComments"] = format!("The package declares: {licence}").into();
+    }
+    element
 }
 
 /// A package's maintainers, who supply it on behalf of its archive, as `Organization: NAME (ADDRESS)`.

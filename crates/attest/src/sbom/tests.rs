@@ -19,6 +19,7 @@ fn bom() -> Sbom {
         created: "2026-11-23T06:00:00Z".to_owned(),
         os: OsRelease::read("PRETTY_NAME=\"Debian 12\"\nID=debian\nVERSION_ID='12'\n"),
         packages,
+        others: Vec::new(),
         files: vec![CopiedFile {
             path: "srv/a b".to_owned(),
             size: 0,

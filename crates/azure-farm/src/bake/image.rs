@@ -125,6 +125,7 @@ impl VmBackend<'_> {
         disk_size: u64,
         sbom: Option<StoredSbom>,
     ) -> Result<BakedImage, AttemptError> {
+        let sbom = sbom.as_ref();
         let json = serde_json::to_vec(&copy).expect("a snapshot has only text fields");
         let (store, bytes) = (self.bake.context.store.clone(), json.clone());
         let storing = move || Ok((store.put_bytes(&bytes)?, store.put_bytes(b"[]")?));

@@ -137,6 +137,9 @@ impl VmBackend<'_> {
         match read {
             Ok(bill) => {
                 self.log_step(last, format!("{} packages", bill.count));
+                for warning in &bill.warnings {
+                    self.log_step(last, warning.clone());
+                }
                 Ok(Some(bill))
             }
             Err(why) => {

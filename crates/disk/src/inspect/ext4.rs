@@ -622,8 +622,20 @@ impl FileChunks<'_> {
         let (start, end) = (self.at, self.size.min(self.at + PIECE_BYTES));
         piece.clear();
         piece.resize(usize::try_from(end - start).unwrap_or(0), 0);
+        self.fill(start, piece)?;
+        self.at = end;
+        Ok(())
+    }
+
+    /// Fills `piece` from any offset of the file.
+    ///
+    /// # Errors
+    /// The file system is corrupt.
+    pub fn fill(&self, start: u64, piece: &mut [u8]) -> Result<(), Ext4ReadError> {
+        let end = start + piece.len() as u64;
+        piece.fill(0);
         let block = self.system.block;
-        // Runs are sorted. Skip those that earlier pieces covered.
+        // Runs are sorted. Skip those before the piece.
         let first = self
             .runs
             .partition_point(|run| (run.logical + run.count) * block <= start);
@@ -638,7 +650,6 @@ impl FileChunks<'_> {
             self.system
                 .read_at(run.physical * block + (from_here - from), into)?;
         }
-        self.at = end;
         Ok(())
     }
 }

@@ -86,6 +86,7 @@ impl Bench {
             base: "debian-12".to_owned(),
             arch: Arch::Amd64,
             copied: Vec::new(),
+            manifests: Vec::new(),
             created: Timestamp::default(),
         }
     }
@@ -173,6 +174,7 @@ fn who_has_only_the_disk_finds_the_same_packages_on_it() {
         ("etc/issue", "Debian\n"),
         ("usr/lib/os-release", "ID=debian\nVERSION_ID=\"12\"\n"),
         ("var/lib/dpkg/status", status),
+        ("srv/six-1.16.egg-info", "Name: six\nVersion: 1.16\n"),
     ];
     let chain = bench.chain(vec![bench.base(), bench.layer("system", "system", &files)]);
     let made = bench.disks("disks", u64::MAX).make(&chain, &silent);
@@ -195,7 +197,7 @@ fn who_has_only_the_disk_finds_the_same_packages_on_it() {
         about(&made.digest.to_string()),
     );
     let found = found.unwrap();
-    assert_eq!((found.count, found.packages), (2, made.packages));
+    assert_eq!((found.count, found.packages), (3, made.packages));
     assert_eq!(
         found.bills, made.bills,
         "the same documents, to the last byte"

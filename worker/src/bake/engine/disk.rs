@@ -87,6 +87,7 @@ impl SandboxBackend<'_> {
         Ok(DiskInputs {
             anchor: self.anchor(),
             copied: self.copied()?,
+            manifests: self.distinct().iter().map(|one| one.manifest).collect(),
             ..self.chain_of(layers, boot)
         })
     }
@@ -102,6 +103,7 @@ impl SandboxBackend<'_> {
             base: self.request.bake.from.to_string(),
             arch: self.request.bake.arch,
             copied: Vec::new(),
+            manifests: Vec::new(),
             created: sbom::creation_time(&self.request.bake, &self.finished),
         }
     }

@@ -181,6 +181,7 @@ impl Place {
             base: "disk".to_owned(),
             arch: Arch::Amd64,
             copied: Vec::new(),
+            manifests: Vec::new(),
             created: oast_model::time::Timestamp::default(),
         }
     }
