@@ -1,10 +1,10 @@
 use std::fs;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 use oast_artifacts::Digest;
 use oast_disk::acl::{ACCESS, DEFAULT, PosixAcl};
 use oast_disk::layer::{PackOptions, pack, unpack};
-use rustix::fs::lgetxattr;
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 
 use super::*;
 

@@ -252,7 +252,7 @@ fn upper_layers_of_a_stage_hide_lower_ones_and_links_are_followed() {
     });
     let upper = bench.layer("upper", |root| {
         write(root, "out/replaced", "now a file");
-        std::os::unix::fs::symlink("/out/kept", root.join("latest")).unwrap();
+        symlink("/out/kept", root.join("latest")).unwrap();
     });
     let (tree, source) = (SourceTree::empty(), CopyOrigin::Image(vec![lower, upper]));
     let copy = from_stage(list(&["/out", "/latest"], &[]));
@@ -349,7 +349,7 @@ fn a_link_that_the_same_copy_wrote_is_not_followed() {
     let stage = bench.layer("stage", |root| {
         write(root, "second/name/file", "");
         fs::create_dir(root.join("first")).unwrap();
-        std::os::unix::fs::symlink(&outside, root.join("first/name")).unwrap();
+        symlink(&outside, root.join("first/name")).unwrap();
     });
     let copy = from_stage(docker(&["first", "second"], "/app/", DockerCopy::default()));
     let made = bench.make(&copy, &SourceTree::empty(), &CopyOrigin::Image(vec![stage]));
