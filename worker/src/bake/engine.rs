@@ -48,6 +48,7 @@ mod loader;
 mod make;
 mod origin;
 mod packages;
+mod portability;
 mod progress;
 mod scratch;
 mod stages;

@@ -114,6 +114,7 @@ async fn all() -> Result<()> {
         stages::only_results_reach_the_image_and_equal_ones_keep_it_cached,
         stages::independent_stages_and_the_image_run_at_the_same_time,
         stages::a_failing_stage_stops_the_others_and_is_named,
+        stages::a_moved_environment_and_a_foreign_module_are_warned_of,
         stages::a_distribution_in_a_stage_has_apt_but_no_kernel_or_init,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,
         bases::a_policy_is_in_every_pipeline_and_out_of_its_reach,

@@ -141,6 +141,23 @@ pub async fn a_failing_stage_stops_the_others_and_is_named(bench: &Bench) -> Res
     Ok(())
 }
 
+pub async fn a_moved_environment_and_a_foreign_module_are_warned_of(bench: &Bench) -> Result<()> {
+    let stages = "    same: { from: SMALL, steps: [{ run: busybox mkdir /venv; busybox touch /venv/pyvenv.cfg /venv/fast.so }] }
+    other: { from: { stage: same }, steps: [{ run: echo ID=fedora > /etc/os-release }] }
+";
+    let steps = "{ copy: { stage: same, from: /venv, to: /venv } }, { copy: { stage: other, from: /venv, to: /opt/venv } }";
+    let done = bake(bench, stages, steps).await?;
+    done.image()?;
+    ensure!(!done.log.contains("5 warning"), "{}", done.log);
+    contains(
+        &done.log,
+        &[
+            "6 warning: the virtual environment /opt/venv has another path in stage other",
+            "6 warning: /opt/venv/fast.so was built on fedora, and may not load on alpine-3.20",
+        ],
+    )
+}
+
 pub async fn a_distribution_in_a_stage_has_apt_but_no_kernel_or_init(bench: &Bench) -> Result<()> {
     let stages = "    build:
       from: debian-12

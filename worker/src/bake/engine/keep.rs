@@ -92,6 +92,9 @@ impl SandboxBackend<'_> {
             Some(step) => named(&self.bake.label(step), err),
             None => err,
         })?;
+        if let Some(step) = place.checked_sub(1) {
+            self.warn_if_not_portable(step, &stored.index).await?;
+        }
         self.adopt(stored, upper.folder).await
     }
 
