@@ -4,6 +4,7 @@
 //! Debian's WordPress in two fleets.
 
 mod baking;
+mod containers;
 mod diagnosis;
 mod hooks;
 mod residue;
