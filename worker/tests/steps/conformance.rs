@@ -90,7 +90,7 @@ pub async fn the_sandbox_backend_passes_the_bake_conformance_suite(bench: &Bench
     Ok(())
 }
 
-fn disk_engine(root: &Utf8Path) -> Result<DiskEngine> {
+pub fn disk_engine(root: &Utf8Path) -> Result<DiskEngine> {
     let folder = |name: &str| -> Result<Utf8PathBuf> {
         let folder = root.join(name);
         fs::create_dir_all(&folder)?;

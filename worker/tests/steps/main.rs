@@ -30,6 +30,7 @@ mod settings;
 mod shared;
 mod software;
 mod stages;
+mod stages_for_vm;
 mod templates;
 mod tested;
 mod web;
@@ -115,6 +116,7 @@ async fn all() -> Result<()> {
         stages::independent_stages_and_the_image_run_at_the_same_time,
         stages::a_failing_stage_stops_the_others_and_is_named,
         stages::a_moved_environment_and_a_foreign_module_are_warned_of,
+        stages_for_vm::a_vm_gets_the_results_also_after_a_stage_was_resumed,
         stages::a_distribution_in_a_stage_has_apt_but_no_kernel_or_init,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,
         bases::a_policy_is_in_every_pipeline_and_out_of_its_reach,

@@ -143,7 +143,7 @@ impl Farm<'_> {
     }
 
     /// How often a script with this text was begun in a machine.
-    fn runs(&self, text: &str) -> usize {
+    pub fn runs(&self, text: &str) -> usize {
         let runs = self.bench.look("runs");
         let runs = runs["value"].as_array().cloned().unwrap_or_default();
         runs.iter()

@@ -46,6 +46,7 @@ mod rejections;
 mod released_keys;
 mod set_changes;
 mod site;
+mod stage_copies;
 mod templates;
 mod unpublish;
 

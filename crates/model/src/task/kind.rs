@@ -286,10 +286,6 @@ impl TaskKind {
 /// The work that an assignment requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "there is one for each lease, and it is rarely moved"
-)]
 pub enum WorkOrder {
     /// Fetch and store the source, and read the pipeline file.
     Source {
