@@ -52,9 +52,14 @@ const KEPT_REFUSALS: usize = 32;
 type ProxyBody = BoxBody<Bytes, hyper::Error>;
 
 /// The variables that make programs use the proxy.
-pub fn environment() -> [(String, String); 7] {
+pub fn environment() -> [(String, String); 9] {
     let proxy = format!("http://127.0.0.1:{PROXY_PORT}");
     let inside = "localhost,127.0.0.1,::1";
+    // Java reads no proxy variable. JAVA_TOOL_OPTIONS would reach every JVM, but each prints it.
+    let java = ["http", "https"]
+        .map(|scheme| format!("-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={PROXY_PORT}"))
+        .join(" ");
+    let maven = format!("{java} -Daether.connector.http.useSystemProperties=true");
     [
         ("http_proxy", proxy.as_str()),
         ("https_proxy", &proxy),
@@ -63,6 +68,8 @@ pub fn environment() -> [(String, String); 7] {
         ("HTTPS_PROXY", &proxy),
         ("no_proxy", inside),
         ("NO_PROXY", inside),
+        ("GRADLE_OPTS", &java),
+        ("MAVEN_OPTS", &maven),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()))
 }
