@@ -1,9 +1,21 @@
-//! `oast init`: creates a starter pipeline and editor settings.
+//! `oast init`: reads a repository, and creates its pipeline, a local fleet and editor settings.
+//!
+//! [`project`] turns the repository into a [`recipe::AppRecipe`], and [`documents`] prints that.
 //!
 //! Only missing files are written, so running it again is safe. Each file is written under a
 //! temporary name and gets its final name when complete.
 
+mod documents;
+mod editor;
+mod port;
+mod procfile;
+mod project;
+mod recipe;
+mod repository;
+mod requirement;
+
 use std::io::Write;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -13,13 +25,13 @@ use oast_model::pipeline::PIPELINE_PATH;
 
 use crate::context::ConnectArgs;
 use crate::schema::SchemaKind;
+use documents::{InitTarget, head};
+use editor::{PIPELINE_SCHEMA, RESOURCE_SCHEMA, SCHEMA_IGNORE_FILE};
+use project::ProjectKind;
+use recipe::{DebianRelease, FARM_PATH};
+use repository::RepositoryFiles;
 
-/// Path of the pipeline schema in a repository.
-const PIPELINE_SCHEMA: &str = ".oast/schema/pipeline.v1.json";
-/// Path of the resource schema in a repository.
-const RESOURCE_SCHEMA: &str = ".oast/schema/resource.v1.json";
-
-/// Create a starter pipeline and editor settings
+/// Create a pipeline and a local fleet for a repository
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Target directory, usually the repository root
@@ -31,6 +43,15 @@ pub struct Args {
     /// The team that owns the pipeline [default: OAST_TEAM, the context's team, or demo]
     #[arg(long)]
     team: Option<TeamName>,
+    /// How the repository is built [default: the first of these that it has]
+    #[arg(long, value_enum, value_name = "KIND", conflicts_with = "from_packer")]
+    project: Option<ProjectKind>,
+    /// The base, whose packages the workers must reach [default: debian-13 on such a host, else debian-12]
+    #[arg(long, value_enum, conflicts_with = "from_packer")]
+    base: Option<DebianRelease>,
+    /// The address of the fleet's load balancer
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081")]
+    listen: SocketAddr,
     /// Bake this Packer template (a file or directory)
     #[arg(long, value_name = "TEMPLATE")]
     from_packer: Option<PathBuf>,
@@ -38,24 +59,35 @@ pub struct Args {
 
 /// Writes the missing files and reports the result for each.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
+    let report = write_all(args)?;
     let mut out = anstream::stdout().lock();
-    for (file, outcome) in write_all(args)? {
+    for (file, outcome) in report.files {
         match outcome {
             FileOutcome::Written => writeln!(out, "  wrote  {file}")?,
             FileOutcome::Same => writeln!(out, "  kept   {file}")?,
             FileOutcome::Different(hint) => writeln!(out, "  kept   {file} ({hint})")?,
         }
     }
-    if let Some(template) = &args.from_packer {
-        let template = template.display();
-        writeln!(
-            out,
-            "\nNext: `oast packer explain {template}` says what each of its steps is here."
-        )?;
-        return Ok(ProcessExit::Ok);
+    writeln!(out)?;
+    for line in report.advice {
+        writeln!(out, "{line}")?;
     }
-    writeln!(out, "\nNext: edit {PIPELINE_PATH}, then `oast validate`.")?;
     Ok(ProcessExit::Ok)
+}
+
+/// What the command did.
+#[derive(Debug)]
+struct InitReport {
+    files: Vec<(&'static str, FileOutcome)>,
+    /// What it found, and what to do next.
+    advice: Vec<String>,
+}
+
+/// The files that depend on the repository.
+struct InitDraft {
+    pipeline: String,
+    farm: Option<String>,
+    advice: Vec<String>,
 }
 
 /// What became of a file.
@@ -75,77 +107,135 @@ fn default_team() -> anyhow::Result<TeamName> {
         .with_context(|| format!("use the default team `{team}`; --team sets another"))
 }
 
-fn write_all(args: &Args) -> anyhow::Result<Vec<(&'static str, FileOutcome)>> {
-    let folder = args
-        .folder
-        .canonicalize()
-        .with_context(|| format!("open the folder {}", args.folder.display()))?;
+fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let name = match &args.name {
         Some(name) => name.to_string(),
-        None => name_of(&folder),
+        None => name_of(folder),
     };
     let team = match &args.team {
         Some(team) => team.clone(),
         None => default_team()?,
     };
-    let pipeline = match &args.from_packer {
-        None => starter(&name, team.as_str()),
-        Some(template) => templated(&name, team.as_str(), &folder, template)?,
+    let files = RepositoryFiles::new(folder);
+    let target = InitTarget {
+        name: &name,
+        team: team.as_str(),
+        has_master_branch: files.text(".git/HEAD").trim() == "ref: refs/heads/master",
+        release: args.base.unwrap_or_else(DebianRelease::of_host),
+        listen: args.listen,
     };
-    // Write the pipeline last, so that if it exists, every file that it refers to exists too.
-    let files = [
+    if let Some(template) = &args.from_packer {
+        return Ok(InitDraft {
+            pipeline: templated(&target, folder, template)?,
+            farm: None,
+            advice: vec![format!(
+                "Next: `oast packer explain {}` says what each of its steps is here.",
+                template.display()
+            )],
+        });
+    }
+    let (recipe, mut advice) = project::detect(&files, target.release, args.project)?;
+    let Some(recipe) = recipe else {
+        advice.push(format!("Next: edit {PIPELINE_PATH}, then `oast validate`."));
+        return Ok(InitDraft {
+            pipeline: starter(&target),
+            farm: None,
+            advice,
+        });
+    };
+    advice.push(format!(
+        "\nNext:\n  git add . && git commit -m \"Add a pipeline\"\n  oast apply -f {FARM_PATH}\n  \
+         oast run   # or push to the farm's repository, /git/{team}/{name}.git"
+    ));
+    let serves = |_| format!("The service then answers at http://{}/.", args.listen);
+    advice.extend(recipe.port.map(serves));
+    Ok(InitDraft {
+        pipeline: documents::pipeline(&target, &recipe),
+        farm: Some(documents::farm(&target, &recipe)),
+        advice,
+    })
+}
+
+fn write_all(args: &Args) -> anyhow::Result<InitReport> {
+    const RENEW: &str = "from another version: delete it and run `oast init` to renew it";
+    let folder = args
+        .folder
+        .canonicalize()
+        .with_context(|| format!("open the folder {}", args.folder.display()))?;
+    let mut draft = draft(args, &folder)?;
+    // A fleet for our pipeline would not suit the user's own.
+    if compare(&folder.join(PIPELINE_PATH), &draft.pipeline) == Some(FileOutcome::Different("")) {
+        draft.farm = None;
+        if args.from_packer.is_none() {
+            draft.advice = vec![format!(
+                "Next: `oast validate`. For a new pipeline, delete {PIPELINE_PATH} first."
+            )];
+        }
+    }
+    let mut files = vec![
+        (
+            SCHEMA_IGNORE_FILE,
+            "*\n".to_owned(),
+            "`*` in it keeps the schemas out of commits",
+        ),
         (
             PIPELINE_SCHEMA,
             SchemaKind::Pipeline.text().to_owned(),
-            "from another version: delete it and run `oast init` to renew it",
+            RENEW,
         ),
         (
             RESOURCE_SCHEMA,
             SchemaKind::Resource.text().to_owned(),
-            "from another version: delete it and run `oast init` to renew it",
+            RENEW,
         ),
         (
             ".vscode/settings.json",
-            settings(),
+            editor::settings(),
             "`yaml.schemas` in it can name .oast/schema/*.v1.json",
         ),
         (
             ".vscode/extensions.json",
-            extensions(),
+            editor::extensions(),
             "redhat.vscode-yaml completes and checks the files",
         ),
         (
             ".vscode/tasks.json",
-            tasks(),
+            editor::tasks(),
             "`oast validate -o compact` finds the problems",
         ),
-        (PIPELINE_PATH, pipeline, "it is yours"),
     ];
+    let hint = "it must declare the fleet in the pipeline's `rollout`";
+    files.extend(draft.farm.map(|farm| (FARM_PATH, farm, hint)));
+    // Write the pipeline last, so that if it exists, every file that it refers to exists too.
+    files.push((PIPELINE_PATH, draft.pipeline, "it is yours"));
     let mut outcomes = Vec::new();
     for (file, content, hint) in files {
-        let outcome =
-            write(&folder.join(file), &content).with_context(|| format!("write {file}"))?;
-        outcomes.push((
-            file,
-            if outcome == FileOutcome::Different("") {
-                FileOutcome::Different(hint)
-            } else {
-                outcome
-            },
-        ));
+        let outcome = write(&folder.join(file), &content);
+        outcomes.push(match outcome.with_context(|| format!("write {file}"))? {
+            FileOutcome::Different(_) => (file, FileOutcome::Different(hint)),
+            outcome => (file, outcome),
+        });
     }
-    Ok(outcomes)
+    Ok(InitReport {
+        files: outcomes,
+        advice: draft.advice,
+    })
+}
+
+/// Whether an existing file has this content. A dangling link counts as existing, so that it is not
+/// written through.
+fn compare(path: &Path, content: &str) -> Option<FileOutcome> {
+    path.symlink_metadata().ok()?;
+    let same = std::fs::read(path).is_ok_and(|there| there == content.as_bytes());
+    Some(match same {
+        true => FileOutcome::Same,
+        false => FileOutcome::Different(""),
+    })
 }
 
 fn write(path: &Path, content: &str) -> std::io::Result<FileOutcome> {
-    // Do not follow symlinks: a dangling link counts as existing and is not written through.
-    if path.symlink_metadata().is_ok() {
-        let same = std::fs::read(path).is_ok_and(|there| there == content.as_bytes());
-        return Ok(if same {
-            FileOutcome::Same
-        } else {
-            FileOutcome::Different("")
-        });
+    if let Some(outcome) = compare(path, content) {
+        return Ok(outcome);
     }
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
@@ -184,67 +274,8 @@ fn name_of(folder: &Path) -> String {
     }
 }
 
-fn settings() -> String {
-    let settings = serde_json::json!({
-        "yaml.schemas": {
-            format!("./{PIPELINE_SCHEMA}"): [PIPELINE_PATH],
-            format!("./{RESOURCE_SCHEMA}"): ["farm.yaml", "farm/*.yaml"],
-        }
-    });
-    format!("{settings:#}\n")
-}
-
-fn extensions() -> String {
-    let extensions = serde_json::json!({ "recommendations": ["redhat.vscode-yaml"] });
-    format!("{extensions:#}\n")
-}
-
-/// An editor task that validates the pipeline and lists the problems, without needing an Oast
-/// extension.
-fn tasks() -> String {
-    let pattern = serde_json::json!({
-        "regexp": "^(.+?):(\\d+):(\\d+): (error|warning)\\[([^\\]]+)\\]: (.*)$",
-        "file": 1, "line": 2, "column": 3, "severity": 4, "code": 5, "message": 6,
-    });
-    const CHECK: &str = "oast: check";
-    let tasks = serde_json::json!({
-        "version": "2.0.0",
-        "tasks": [
-            {
-                "label": CHECK,
-                "type": "process",
-                "command": "oast",
-                "args": ["validate", "-o", "compact"],
-                "problemMatcher": {
-                    "owner": "oast",
-                    "fileLocation": ["relative", "${workspaceFolder}"],
-                    "pattern": pattern,
-                },
-            },
-            {
-                "label": "oast: run",
-                "type": "process",
-                "command": "oast",
-                "args": ["run"],
-                // This task prints errors in human-readable form. The check before it has already
-                // added them to the problem list.
-                "dependsOn": CHECK,
-                "problemMatcher": [],
-            },
-        ],
-    });
-    format!("{tasks:#}\n")
-}
-
-fn head(name: &str, team: &str) -> String {
-    format!(
-        "# yaml-language-server: $schema=./{PIPELINE_SCHEMA}\napiVersion: oast/v1\nname: {name}\n\
-         team: {team}\n\ntriggers:\n  - git: {{ branches: [main] }}\n\n"
-    )
-}
-
 /// Generates a pipeline for a Packer template, which is left in place.
-fn templated(name: &str, team: &str, folder: &Path, template: &Path) -> anyhow::Result<String> {
+fn templated(target: &InitTarget<'_>, folder: &Path, template: &Path) -> anyhow::Result<String> {
     let (read, path) = crate::command::packer::read(template)?;
     // Make the path relative to the pipeline's directory, not the working directory.
     let full = template.canonicalize()?;
@@ -254,15 +285,16 @@ fn templated(name: &str, team: &str, folder: &Path, template: &Path) -> anyhow::
         .and_then(Path::to_str)
         .unwrap_or(&path);
     let path = if path.is_empty() { "." } else { path };
-    let sections = oast_packer::pipeline::sections(&read, path, name);
-    Ok(format!("{}{sections}", head(name, team)))
+    let sections = oast_packer::pipeline::sections(&read, path, target.name);
+    Ok(format!("{}{sections}", head(target)))
 }
 
-fn starter(name: &str, team: &str) -> String {
-    let head = head(name, team);
+/// A pipeline to edit, for a repository without a recognized service.
+fn starter(target: &InitTarget<'_>) -> String {
+    let (head, name, base) = (head(target), target.name, target.release.name());
     format!(
         r#"{head}bake:
-  from: debian-12
+  from: {base}
   packages: [ca-certificates]
   # Each step is a layer: a step that did not change is not done again, so put what changes most last.
   steps:
@@ -287,78 +319,4 @@ publish: {{ image: {name}, channel: candidate, keep: 10 }}
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn args(folder: &Path) -> Args {
-        Args {
-            folder: folder.to_owned(),
-            name: None,
-            team: TeamName::new("demo").ok(),
-            from_packer: None,
-        }
-    }
-
-    #[test]
-    fn the_first_pipeline_is_right_as_it_stands_and_with_its_comments_taken_away() {
-        let text = starter("web", "demo");
-        assert_eq!(
-            oast_model::pipeline::parse(PIPELINE_PATH, &text).problems,
-            []
-        );
-        let (head, tail) = text
-            .split_once("# rollout:")
-            .expect("a rollout to switch on");
-        let on = format!("{head}rollout:{}", tail.replace("\n# ", "\n"));
-        let checked = oast_model::pipeline::parse(PIPELINE_PATH, &on);
-        assert_eq!(checked.problems, []);
-        assert_eq!(checked.value.expect("a pipeline").rollout.len(), 1);
-    }
-
-    #[test]
-    fn a_second_init_writes_only_what_is_missing() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let first = write_all(&args(folder.path())).expect("init");
-        assert!(
-            first
-                .iter()
-                .all(|(_, outcome)| *outcome == FileOutcome::Written),
-            "{first:?}"
-        );
-
-        std::fs::write(folder.path().join(PIPELINE_PATH), "mine").expect("edit");
-        std::fs::remove_file(folder.path().join(RESOURCE_SCHEMA)).expect("remove");
-        let second = write_all(&args(folder.path())).expect("init");
-        let outcome = |file: &str| &second.iter().find(|(f, _)| *f == file).expect("a file").1;
-        assert_eq!(*outcome(RESOURCE_SCHEMA), FileOutcome::Written);
-        assert_eq!(*outcome(PIPELINE_SCHEMA), FileOutcome::Same);
-        assert_eq!(
-            *outcome(PIPELINE_PATH),
-            FileOutcome::Different("it is yours")
-        );
-        assert_eq!(
-            std::fs::read_to_string(folder.path().join(PIPELINE_PATH)).expect("read"),
-            "mine"
-        );
-        let left = std::fs::read_dir(folder.path().join(".oast/schema"))
-            .expect("list")
-            .count();
-        assert_eq!(left, 2, "no temporary file is left");
-    }
-
-    #[test]
-    fn a_dangling_link_is_not_written_through() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let target = folder.path().join("elsewhere");
-        std::os::unix::fs::symlink(&target, folder.path().join(PIPELINE_PATH)).expect("link");
-        write_all(&args(folder.path())).expect("init");
-        assert!(!target.exists());
-    }
-
-    #[test]
-    fn folders_give_names() {
-        assert_eq!(name_of(Path::new("/x/My_Web.App")), "my-web-app");
-        assert_eq!(name_of(Path::new("/")), "app");
-        assert_eq!(name_of(Path::new("/x/2048")), "app");
-    }
-}
+mod tests;

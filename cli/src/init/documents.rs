@@ -1,0 +1,180 @@
+//! Prints a recipe as a pipeline, and as the resources that it needs on the farm.
+
+use std::net::SocketAddr;
+
+use super::editor::PIPELINE_SCHEMA;
+use super::recipe::{
+    AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, list, scalar,
+};
+
+/// The stage in which services run that do not run in the image itself.
+const CONTAINER: &str = "service";
+/// The length of the longest name.
+const MAX_NAME: usize = 63;
+
+/// What the files say that does not come from the application.
+pub(super) struct InitTarget<'a> {
+    pub(super) name: &'a str,
+    pub(super) team: &'a str,
+    pub(super) has_master_branch: bool,
+    pub(super) release: DebianRelease,
+    pub(super) listen: SocketAddr,
+}
+
+impl InitTarget<'_> {
+    fn fleet(&self) -> String {
+        const ENDING: &str = "-staging";
+        let start: String = self.name.chars().take(MAX_NAME - ENDING.len()).collect();
+        format!("{}{ENDING}", start.trim_end_matches('-'))
+    }
+}
+
+/// The lines of a pipeline before `bake`.
+pub(super) fn head(target: &InitTarget<'_>) -> String {
+    let (name, team) = (scalar(target.name), scalar(target.team));
+    let branches = match target.has_master_branch {
+        true => "main, master",
+        false => "main",
+    };
+    format!(
+        "# yaml-language-server: $schema=./{PIPELINE_SCHEMA}\napiVersion: oast/v1\nname: {name}\n\
+         team: {team}\n\ntriggers:\n  - git: {{ branches: [{branches}] }}\n\n"
+    )
+}
+
+pub(super) fn pipeline(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
+    let (head, bake, app) = (head(target), bake(target.release, recipe), app(recipe));
+    let (name, fleet) = (scalar(target.name), target.fleet());
+    format!(
+        "{head}bake:
+{bake}
+app:
+{app}
+test:
+  - static: {{}}
+
+# Versions beyond the newest 10 are deleted, unless they are in use.
+publish: {{ image: {name}, channel: candidate, keep: 10 }}
+
+rollout:
+  - fleet: {fleet}
+"
+    )
+}
+
+fn indented(lines: &[String]) -> String {
+    let lines = lines.iter().flat_map(|text| text.lines());
+    lines.flat_map(|line| ["  ", line, "\n"]).collect()
+}
+
+fn stage_keys(release: DebianRelease, stage: &RecipeStage) -> Vec<String> {
+    let mut lines = vec![match &stage.from {
+        RecipeBase::Debian => format!("from: {}", release.name()),
+        RecipeBase::Registry(image) => format!("from: {{ registry: {} }}", scalar(image)),
+        RecipeBase::Stage(name) => format!("from: {{ stage: {name} }}"),
+        RecipeBase::Dockerfile(path) => format!("dockerfile: {path}"),
+    }];
+    if !stage.packages.is_empty() {
+        lines.push(format!("packages: {}", list(&stage.packages)));
+    }
+    if !stage.steps.is_empty() {
+        let item = |step: &String| format!("- {}", step.replace('\n', "\n  "));
+        let steps: Vec<String> = stage.steps.iter().map(item).collect();
+        lines.push(format!("steps:\n{}", indented(&steps)));
+    }
+    lines
+}
+
+fn is_container(recipe: &AppRecipe) -> bool {
+    !matches!(recipe.runtime.from, RecipeBase::Debian)
+}
+
+fn bake(release: DebianRelease, recipe: &AppRecipe) -> String {
+    let (mut stages, mut runtime) = (recipe.stages.clone(), recipe.runtime.clone());
+    let mut image = RecipeStage::with_tools(None, &[]);
+    if is_container(recipe) {
+        if matches!(runtime.from, RecipeBase::Registry(_)) {
+            runtime.step("workdir: /app");
+            runtime.step("user: app");
+        }
+        stages.push((CONTAINER, runtime));
+    } else {
+        // As a step, the runtime leaves the base layers to be shared with other applications.
+        runtime.packages.retain(|name| name != "ca-certificates");
+        if !runtime.packages.is_empty() {
+            image.step(format!("packages: {}", list(&runtime.packages)));
+        }
+        image.steps.extend(runtime.steps);
+    }
+    let stages = stages.iter();
+    let stages: Vec<String> = stages
+        .map(|(name, stage)| format!("{name}:\n{}", indented(&stage_keys(release, stage))))
+        .collect();
+    let mut lines = Vec::new();
+    if !stages.is_empty() {
+        lines.push(format!("stages:\n{}", indented(&stages)));
+    }
+    lines.extend(stage_keys(release, &image));
+    indented(&lines)
+}
+
+fn app(recipe: &AppRecipe) -> String {
+    let (mut lines, mut stage) = (Vec::new(), String::new());
+    if is_container(recipe) {
+        stage = format!("stage: {CONTAINER}, ");
+    } else {
+        lines.push("workdir: /app".to_owned());
+        lines.extend(recipe.user.map(|user| format!("user: {user}")));
+    }
+    let command =
+        |name: &str, text: &str| format!("  {name}: {{ {stage}command: {} }}", scalar(text));
+    lines.push("services:".to_owned());
+    lines.extend(recipe.services.iter().map(|(name, service)| match service {
+        RecipeService::Command(text) => command(name, text),
+        RecipeService::Unit(unit) => format!("  {name}: {{ unit: {unit} }}"),
+        RecipeService::Entrypoint => format!("  {name}: {{ stage: {CONTAINER} }}"),
+    }));
+    if let Some(migrate) = &recipe.migrate {
+        lines.extend(["commands:".to_owned(), command("migrate", migrate)]);
+    }
+    indented(&lines)
+}
+
+/// A repository that the farm hosts, and a fleet on the local cloud.
+pub(super) fn farm(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
+    let (name, team, fleet) = (scalar(target.name), scalar(target.team), target.fleet());
+    let url = scalar(&format!("farm:{}", target.name));
+    let mut keys = Vec::new();
+    if let Some(port) = recipe.port {
+        keys.push(format!("listen: {}", scalar(&target.listen.to_string())));
+        keys.push(format!("serve: {{ port: {port} }}"));
+    }
+    keys.push(format!("channel: {{ image: {name}, channel: candidate }}"));
+    keys.push("rollout: { strategy: { soak: 2s } }".to_owned());
+    let comment = if recipe.env.is_empty() { "# " } else { "" };
+    keys.push(format!("{comment}settings:\n{comment}  env:"));
+    let variables = recipe.env.iter();
+    keys.extend(variables.map(|(name, value)| format!("    {name}: {}", scalar(value))));
+    keys.push("#     DATABASE_URL: { secret: db }".to_owned());
+    keys.push("# local: { connect: { 5432: \"127.0.0.1:5432\" } }".to_owned());
+    if recipe.migrate.is_some() {
+        keys.push("# hooks: { before: [migrate] }".to_owned());
+    }
+    format!(
+        "apiVersion: oast/v1
+kind: Repository
+name: {name}
+spec: {{ team: {team}, url: {url} }}
+---
+# The commented lines connect a database on the local cloud's host.
+apiVersion: oast/v1
+kind: Fleet
+name: {fleet}
+spec:
+  team: {team}
+  provider: local
+  sets: [{{ name: a, count: 1 }}]
+{}",
+        indented(&keys)
+    )
+}

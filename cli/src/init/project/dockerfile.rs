@@ -1,0 +1,57 @@
+//! A repository with a Dockerfile runs as a container.
+
+use crate::init::port;
+use crate::init::recipe::{AppRecipe, RecipeBase, RecipeService, RecipeStage};
+use crate::init::repository::RepositoryFiles;
+
+pub(super) const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
+
+/// Parts of the names of base images that expose a port themselves.
+const SERVERS: [(&str, u16); 6] = [
+    ("nginx-unprivileged", 8080),
+    ("tomcat", 8080),
+    ("nginx", 80),
+    ("httpd", 80),
+    ("apache", 80),
+    ("caddy", 80),
+];
+
+/// `port_of_source` is asked if the Dockerfile names no port.
+pub(super) fn recipe(
+    files: &RepositoryFiles,
+    port_of_source: impl FnOnce() -> Option<u16>,
+) -> Result<AppRecipe, String> {
+    let path = files.first(&NAMES).unwrap_or(NAMES[0]);
+    let text = files.text(path);
+    let summary = oast_dockerfile::summary(&text).map_err(|error| error.to_string())?;
+    let mut recipe = AppRecipe {
+        runtime: RecipeStage::on(RecipeBase::Dockerfile(path)),
+        services: [("web".to_owned(), RecipeService::Entrypoint)].into(),
+        ..AppRecipe::default()
+    };
+    // The load balancer has no TLS, and few services put SSH first.
+    let mut exposed = summary.ports.iter().copied();
+    let exposed = exposed.find(|port| ![22, 443, 8443].contains(port));
+    let port = exposed
+        .or_else(|| summary.ports.first().copied())
+        .or_else(|| port::in_text(&text))
+        .or_else(|| port_of_base(&text))
+        .or_else(port_of_source);
+    match port {
+        Some(port) => recipe.listen_on(port),
+        None => recipe.notes.push(format!(
+            "{path} exposes no port; if it serves one, add `listen` and `serve` to the fleet"
+        )),
+    }
+    recipe.notes.extend(summary.secrets.iter().map(|id| {
+        format!("{path} mounts the secret `{id}`; name a team secret in `dockerfile.secrets`")
+    }));
+    Ok(recipe)
+}
+
+fn port_of_base(dockerfile: &str) -> Option<u16> {
+    let dockerfile = dockerfile.to_lowercase();
+    let last = dockerfile.lines().rfind(|line| line.starts_with("from "))?;
+    let server = SERVERS.iter().find(|(name, _)| last.contains(name));
+    server.map(|(_, port)| *port)
+}

@@ -1,0 +1,78 @@
+//! A Go module becomes one program.
+
+use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word};
+use crate::init::repository::RepositoryFiles;
+use crate::init::{port, requirement};
+
+/// Directories that programs usually read while they run.
+const ASSETS: [&str; 6] = [
+    "assets",
+    "migrations",
+    "public",
+    "static",
+    "templates",
+    "views",
+];
+/// Usual names of a server's package, among several programs.
+const SERVER_NAMES: [&str; 4] = ["server", "web", "api", "app"];
+
+pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+    let mut sources = files.sources(&[".go"]);
+    sources.retain(|path| !path.ends_with("_test.go"));
+    let package = main_package(files, &sources).ok_or("the module has no `package main`")?;
+    let module = files.text("go.mod");
+    let wanted = module.lines().find_map(|line| line.strip_prefix("go "));
+    let wanted = requirement::numbers(wanted.unwrap_or_default());
+    let minor = wanted.get(1).filter(|minor| **minor > release.pick(19, 24));
+    let needs_c = module.contains("github.com/mattn/go-sqlite3")
+        || (sources.iter()).any(|path| files.text(path).contains("\nimport \"C\""));
+
+    // A program that links the C library needs one that is not newer than the image's.
+    let variant = if needs_c { "-bookworm" } else { "" };
+    let image = minor.map(|minor| format!("golang:1.{minor}{variant}"));
+    let tools = ["golang-go", "gcc", "libc6-dev"];
+    let mut build = RecipeStage::with_tools(image, if needs_c { &tools } else { &tools[..1] });
+    build.step(format!(
+        "env: {{ CGO_ENABLED: \"{}\", GOMODCACHE: /root/.cache/modules }}",
+        u8::from(needs_c)
+    ));
+    build.step("workdir: /app");
+    build.copy_source(&[], None);
+    let target = shell_word(format!("./{package}").trim_end_matches('/'));
+    let command = format!("go build -o /out/server {target}");
+    build.run(&command, Some("/root/.cache"));
+
+    let mut recipe = AppRecipe::default();
+    recipe.stages.push(("build", build));
+    recipe.runtime.add_user();
+    let assets = files.existing(&ASSETS);
+    if !assets.is_empty() {
+        recipe.runtime.copy_files(&assets);
+    }
+    let copy = "copy: { stage: build, from: /out/server, to: /usr/local/bin/server }";
+    recipe.runtime.step(copy);
+    recipe.serve("web", "server".to_owned());
+    sources.sort_by_key(|path| folder_of(path) != package);
+    recipe.listen_on(port::in_files(files, &sources).unwrap_or(8080));
+    Ok(recipe)
+}
+
+fn folder_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+}
+
+/// The directory of the program that is most likely the server.
+fn main_package(files: &RepositoryFiles, sources: &[String]) -> Option<String> {
+    let programs = sources.iter().filter_map(|path| {
+        let text = files.text(path);
+        let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
+        let is_program =
+            has_line("package main") && has_line("func main(") && !has_line("//go:build ignore");
+        let folder = folder_of(path);
+        let is_named = SERVER_NAMES.iter().any(|name| folder.ends_with(name));
+        let rank = (!folder.is_empty(), !is_named, !text.contains("Listen"));
+        is_program.then_some((rank, folder))
+    });
+    let best = programs.min_by_key(|(rank, _)| *rank);
+    best.map(|(_, folder)| folder.to_owned())
+}

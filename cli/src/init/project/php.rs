@@ -1,0 +1,162 @@
+//! A PHP application runs under nginx and php-fpm.
+
+use serde_json::Value;
+
+use crate::init::recipe::{AppRecipe, DebianRelease, RecipeService, RecipeStage};
+use crate::init::repository::RepositoryFiles;
+use crate::init::requirement;
+
+/// Where the front controller may be.
+const ENTRIES: [&str; 5] = [
+    "public/index.php",
+    "web/index.php",
+    "webroot/index.php",
+    "www/index.php",
+    "index.php",
+];
+/// What applications use without declaring it.
+const USUAL_EXTENSIONS: [&str; 6] = ["curl", "mbstring", "mysql", "pgsql", "sqlite3", "xml"];
+/// Further extensions that Debian packages as `php-NAME`.
+const PACKAGED_EXTENSIONS: [&str; 13] = [
+    "amqp",
+    "apcu",
+    "bcmath",
+    "bz2",
+    "gd",
+    "gmp",
+    "imagick",
+    "intl",
+    "ldap",
+    "memcached",
+    "redis",
+    "soap",
+    "zip",
+];
+const USER: &str = "www-data";
+
+pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+    let entry = files.first(&ENTRIES);
+    let entry = entry.ok_or("there is no index.php in the root, public, web, webroot or www")?;
+    let root = format!("/app/{}", entry.trim_end_matches("index.php"));
+    let has_composer = files.has("composer.json");
+    let manifest = match has_composer {
+        true => files.json("composer.json")?,
+        false => Value::Null,
+    };
+    let minor = release.pick(2, 4);
+    let mut recipe = AppRecipe {
+        user: Some(USER),
+        port: Some(80),
+        ..AppRecipe::default()
+    };
+    let wanted = manifest["require"]["php"].as_str().unwrap_or_default();
+    if !requirement::allows(wanted, &[8, minor]) {
+        recipe.notes.push(format!(
+            "composer.json requires PHP {}, and {} has 8.{minor}; choose another `--base`, or add a Dockerfile",
+            wanted.escape_debug(),
+            release.name()
+        ));
+    }
+    let extensions = extensions(files);
+    let with_extensions = |tools: &[&str]| {
+        let mut stage = RecipeStage::with_tools(None, tools);
+        stage.packages.extend(extensions.iter().cloned());
+        stage
+    };
+    recipe.runtime = with_extensions(&["nginx-light", "php-cli", "php-fpm"]);
+    recipe
+        .runtime
+        .run(&configuration(root.trim_end_matches('/'), minor), None);
+    if has_composer {
+        let mut build = with_extensions(&["composer", "git", "unzip"]);
+        install(files, &manifest, &mut build);
+        recipe.stages.push(("build", build));
+        recipe.runtime.steps.extend([
+            "copy: { stage: build, from: /app/vendor, to: /app/vendor }".to_owned(),
+            format!(
+                "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
+            ),
+        ]);
+    } else {
+        recipe.runtime.copy_source(&[], Some(USER));
+    }
+    let units = [
+        ("web", "nginx.service".to_owned()),
+        ("php", format!("php8.{minor}-fpm.service")),
+    ];
+    let units = units.map(|(name, unit)| (name.to_owned(), RecipeService::Unit(unit)));
+    recipe.services = units.into();
+    if files.has("artisan") {
+        recipe.migrate = Some("php artisan migrate --force".to_owned());
+        let note = "Laravel needs APP_KEY; add it to the fleet's `settings` as a secret";
+        recipe.notes.push(note.to_owned());
+    } else if files.has("bin/console") {
+        recipe.env.insert("APP_ENV", "prod".to_owned());
+        let migrate = "php bin/console doctrine:migrations:migrate --no-interaction";
+        recipe.migrate = files.has("migrations").then(|| migrate.to_owned());
+    }
+    if files.has("package.json") && files.text("package.json").contains("\"build\"") {
+        let note = "the assets of package.json are not built; add a stage that builds them";
+        recipe.notes.push(note.to_owned());
+    }
+    Ok(recipe)
+}
+
+/// The packages of the extensions that the application or a dependency requires.
+fn extensions(files: &RepositoryFiles) -> Vec<String> {
+    let lock = files.json("composer.lock").unwrap_or_default();
+    let own = files.json("composer.json").unwrap_or_default();
+    let locked = lock["packages"].as_array().into_iter().flatten();
+    let manifests: Vec<&Value> = locked.chain([&own]).collect();
+    let required = PACKAGED_EXTENSIONS.iter().filter(|name| {
+        let key = format!("ext-{name}");
+        (manifests.iter()).any(|manifest| manifest["require"].get(&key).is_some())
+    });
+    let names = USUAL_EXTENSIONS.iter().chain(required);
+    names.map(|name| format!("php-{name}")).collect()
+}
+
+fn install(files: &RepositoryFiles, manifest: &Value, build: &mut RecipeStage) {
+    const INSTALL: &str = "composer install --no-dev --no-interaction";
+    const CACHE: Option<&str> = Some("/root/.cache/composer");
+    build.step(
+        "env: { APP_ENV: prod, COMPOSER_ALLOW_SUPERUSER: \"1\", COMPOSER_CACHE_DIR: /root/.cache/composer }",
+    );
+    build.step("workdir: /app");
+    // Other repositories may be directories of this one.
+    if manifest.get("repositories").is_none() {
+        build.copy_files(&files.existing(&["composer.json", "composer.lock"]));
+        build.run(&format!("{INSTALL} --no-scripts --no-autoloader"), CACHE);
+    }
+    build.copy_source(&[], None);
+    build.run(&format!("{INSTALL} --optimize-autoloader"), CACHE);
+}
+
+/// The script that configures both servers.
+fn configuration(root: &str, minor: u32) -> String {
+    // If the repository's root is served, so would be its dependencies and their lists.
+    let hidden = match root {
+        "/app" => r"/\.(?!well-known)|^/(vendor/|composer\.)",
+        _ => r"/\.(?!well-known)",
+    };
+    format!(
+        r"install -d -o {USER} /app
+echo 'clear_env = no' >> /etc/php/8.{minor}/fpm/pool.d/www.conf
+cat > /etc/nginx/sites-available/default <<'END'
+server {{
+    listen 80 default_server;
+    root {root};
+    index index.php index.html;
+    absolute_redirect off;
+    error_log syslog:server=unix:/dev/log,nohostname;
+    location / {{ try_files $uri $uri/ /index.php$is_args$args; }}
+    location ~ {hidden} {{ return 404; }}
+    location ~ \.php(/|$) {{
+        include snippets/fastcgi-php.conf;
+        fastcgi_param HTTP_HOST $http_host;
+        fastcgi_pass unix:/run/php/php8.{minor}-fpm.sock;
+    }}
+}}
+END"
+    )
+}

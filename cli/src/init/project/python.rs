@@ -1,0 +1,225 @@
+//! A Python application runs from a virtual environment that a stage builds.
+
+use crate::init::procfile::ProcfileEntries;
+use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word, with_path};
+use crate::init::repository::RepositoryFiles;
+use crate::init::{port, requirement};
+
+pub(super) const MANIFESTS: [&str; 5] = [
+    "requirements.txt",
+    "pyproject.toml",
+    "Pipfile",
+    "setup.py",
+    "manage.py",
+];
+
+/// The minor versions of Python 3 to take from a registry, in order of preference.
+const REGISTRY_VERSIONS: [u32; 8] = [13, 12, 14, 11, 10, 9, 8, 7];
+/// Dependencies without wheels, with the packages to build and to run them.
+const NATIVE: [(&str, &str, &str); 4] = [
+    ("psycopg2", "libpq-dev", "libpq5"),
+    ("psycopg", "libpq-dev", "libpq5"),
+    ("mysqlclient", "libmariadb-dev", "libmariadb3"),
+    ("uwsgi", "libpcre2-dev", "libpcre2-8-0"),
+];
+const BIN: &str = "/opt/venv/bin";
+const CACHE: Option<&str> = Some("/root/.cache");
+
+/// How the application starts.
+struct PythonStart {
+    command: String,
+    port: u16,
+    /// A server that the command needs and the application may not list.
+    server: Option<&'static str>,
+}
+
+pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
+    let procfile = ProcfileEntries::read(files);
+    let start = start(files, &procfile).ok_or(
+        "no Django, Flask or FastAPI application and no app.py, main.py or server.py was found; \
+         name the command as `web:` in a Procfile",
+    )?;
+    let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
+    let project = project.map_err(|error| format!("pyproject.toml: {}", error.message()))?;
+    let declared = MANIFESTS.map(|path| files.text(path)).join("\n");
+    let declared = declared.to_lowercase();
+    let declares = |name: &str| {
+        let mut words = declared.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
+        words.any(|word| word == name)
+    };
+    let native: Vec<_> = NATIVE.iter().filter(|(name, ..)| declares(name)).collect();
+    let (mut tools, mut libraries) = (vec!["python3-venv"], vec!["python3"]);
+    if !native.is_empty() {
+        tools.extend(["gcc", "libc6-dev", "pkg-config", "python3-dev"]);
+        tools.extend(native.iter().map(|(_, tool, _)| *tool));
+        libraries.extend(native.iter().map(|(.., library)| *library));
+    }
+    if declared.contains("git+") {
+        tools.push("git");
+    }
+    tools.dedup();
+    libraries.dedup();
+
+    let image = other_version(files, &project, release).map(|minor| format!("python:3.{minor}"));
+    let mut build = RecipeStage::with_tools(image.clone(), &tools);
+    build.step("workdir: /app");
+    build.run("python3 -m venv /opt/venv", None);
+    install(files, &project, &mut build);
+    if let Some(server) = start.server.filter(|server| !declares(server)) {
+        build.run(&format!("{BIN}/pip install {server}"), CACHE);
+    }
+    // Only the full image has the libraries of native dependencies.
+    let variant = if native.is_empty() { "-slim" } else { "" };
+    let mut runtime = RecipeStage::with_tools(image.map(|image| image + variant), &libraries);
+    runtime.add_user();
+    runtime.step("copy: { stage: build, from: /opt/venv, to: /opt/venv }");
+    runtime.copy_source(&[], Some("app"));
+
+    let mut recipe = AppRecipe {
+        stages: vec![("build", build)],
+        runtime,
+        env: [("PYTHONUNBUFFERED", "1".to_owned())].into(),
+        ..AppRecipe::default()
+    };
+    recipe.serve("web", start.command);
+    recipe.listen_on(start.port);
+    if files.has("manage.py") {
+        recipe.migrate = Some(format!("{BIN}/python manage.py migrate --noinput"));
+    } else if files.has("alembic.ini") {
+        recipe.migrate = Some(format!("{BIN}/alembic upgrade head"));
+    }
+    procfile.add_others(&mut recipe, |command| with_path(BIN, command));
+    Ok(recipe)
+}
+
+fn value<'a>(table: &'a toml::Table, path: &[&str]) -> Option<&'a toml::Value> {
+    let (first, rest) = path.split_first()?;
+    (rest.iter()).try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
+
+/// The minor version to take from a registry, if Debian's does not do.
+fn other_version(
+    files: &RepositoryFiles,
+    project: &toml::Table,
+    release: DebianRelease,
+) -> Option<u32> {
+    let pipfile: toml::Table = toml::from_str(&files.text("Pipfile")).unwrap_or_default();
+    let keys = [
+        value(project, &["project", "requires-python"]),
+        value(project, &["tool", "poetry", "dependencies", "python"]),
+        value(&pipfile, &["requires", "python_version"]),
+    ];
+    let (pinned, runtime) = (files.text(".python-version"), files.text("runtime.txt"));
+    let mut wanted: Vec<&str> = keys.into_iter().filter_map(|key| key?.as_str()).collect();
+    wanted.extend(pinned.lines().next());
+    wanted.extend(runtime.trim().strip_prefix("python-"));
+    let fits = |minor: &u32| (wanted.iter()).all(|text| requirement::allows(text, &[3, *minor]));
+    match fits(&release.pick(11, 13)) {
+        true => None,
+        false => REGISTRY_VERSIONS.into_iter().find(fits),
+    }
+}
+
+/// Adds the steps that install the dependencies into /opt/venv.
+fn install(files: &RepositoryFiles, project: &toml::Table, build: &mut RecipeStage) {
+    let is_poetry = files.has("poetry.lock") || value(project, &["tool", "poetry"]).is_some();
+    let tool = |name: &str, command: &str| {
+        format!(
+            "python3 -m venv /opt/tool\n/opt/tool/bin/pip install {name}\n\
+             VIRTUAL_ENV=/opt/venv /opt/tool/bin/{name} {command}"
+        )
+    };
+    let requirements = files.text("requirements.txt");
+    let is_package = project.contains_key("build-system") || files.has("setup.py");
+    // The files that the command reads. Without any, it reads the whole source.
+    let (inputs, command): (&[&str], String) = if files.has("uv.lock") {
+        let command = tool("uv", "sync --active --frozen --inexact --no-dev");
+        let inputs: &[&str] = &["pyproject.toml", "uv.lock"];
+        (if is_package { &[] } else { inputs }, command)
+    } else if is_poetry {
+        let command = tool("poetry", "install --only main --no-root");
+        (&["pyproject.toml", "poetry.lock"], command)
+    } else if files.has("requirements.txt") {
+        let names_files = requirements
+            .lines()
+            .any(|line| line.starts_with(['-', '.']));
+        let inputs: &[&str] = &["requirements.txt"];
+        let command = format!("{BIN}/pip install -r requirements.txt");
+        (if names_files { &[] } else { inputs }, command)
+    } else if files.has("Pipfile") {
+        (&["Pipfile", "Pipfile.lock"], tool("pipenv", "install"))
+    } else if is_package {
+        (&[], format!("{BIN}/pip install ."))
+    } else if project.contains_key("project") {
+        let command = tool("uv", "pip install -r pyproject.toml");
+        (&["pyproject.toml"], command)
+    } else if files.has("manage.py") {
+        return build.run(&format!("{BIN}/pip install django"), CACHE);
+    } else {
+        return;
+    };
+    match inputs {
+        [] => build.copy_source(&[], None),
+        _ => build.copy_files(&files.existing(inputs)),
+    }
+    build.run(&command, CACHE);
+}
+
+fn start(files: &RepositoryFiles, procfile: &ProcfileEntries) -> Option<PythonStart> {
+    let sources = files.sources(&[".py"]);
+    let script = files.first(&["app.py", "main.py", "server.py"]);
+    let port_of = |path: &str| port::in_text(&files.text(path));
+    if let Some(web) = procfile.web() {
+        let named = web.split(' ').find(|word| word.ends_with(".py"));
+        let port = port::in_text(web).or_else(|| named.and_then(port_of));
+        return Some(PythonStart {
+            command: with_path(BIN, web),
+            port: port.unwrap_or(8000),
+            server: None,
+        });
+    }
+    if let Some((server, path, object)) = sources.iter().find_map(|path| application(files, path)) {
+        let (folder, path) = match path.strip_prefix("src/") {
+            Some(path) => ("src", path),
+            None => (".", path),
+        };
+        let module = path.trim_end_matches(".py").trim_end_matches("/__init__");
+        let target = shell_word(&format!("{}:{object}", module.replace('/', ".")));
+        let options = match server {
+            "uvicorn" => "--host 0.0.0.0 --port $PORT --app-dir",
+            _ => "--bind 0.0.0.0:$PORT --pythonpath",
+        };
+        return Some(PythonStart {
+            command: format!("{BIN}/{server} {options} {folder} {target}"),
+            port: 8000,
+            server: Some(server),
+        });
+    }
+    script.map(|script| PythonStart {
+        command: format!("{BIN}/python {script}"),
+        port: port_of(script).unwrap_or(8000),
+        server: None,
+    })
+}
+
+/// The server for the WSGI or ASGI application in a file, the file, and the application's name.
+fn application<'a>(
+    files: &RepositoryFiles,
+    path: &'a str,
+) -> Option<(&'static str, &'a str, String)> {
+    let text = files.text(path);
+    let assigned = text.lines().find_map(|line| {
+        let (name, value) = line.split_once('=')?;
+        let name = name.split(':').next()?.trim_end();
+        let (callee, _) = value.split_once('(')?;
+        let server = match callee.trim().rsplit('.').next()? {
+            "FastAPI" | "Starlette" | "Quart" | "Litestar" => "uvicorn",
+            "Flask" | "Bottle" | "get_wsgi_application" => "gunicorn",
+            _ => return None,
+        };
+        let is_global = name.chars().all(|c| c.is_alphanumeric() || c == '_');
+        is_global.then(|| (server, path, name.to_owned()))
+    });
+    let has_factory = text.contains("\ndef create_app(") && text.contains("Flask(");
+    assigned.or_else(|| has_factory.then(|| ("gunicorn", path, "create_app()".to_owned())))
+}

@@ -1,0 +1,97 @@
+//! Reads the files of the repository that `oast init` examines.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+/// No more is read of a file. Lock files reach a few MiB.
+const MAX_FILE_BYTES: u64 = 32 << 20;
+/// A search ends after this many directory entries.
+const MAX_ENTRIES: usize = 20_000;
+/// Directories that do not hold the application's own source.
+const SKIPPED: [&str; 12] = [
+    "build",
+    "dist",
+    "docs",
+    "e2e",
+    "node_modules",
+    "site-packages",
+    "target",
+    "test",
+    "testdata",
+    "tests",
+    "vendor",
+    "venv",
+];
+
+/// A working copy. Paths are relative to its root.
+pub(super) struct RepositoryFiles {
+    root: PathBuf,
+}
+
+impl RepositoryFiles {
+    pub(super) fn new(root: &Path) -> RepositoryFiles {
+        RepositoryFiles {
+            root: root.to_owned(),
+        }
+    }
+
+    pub(super) fn has(&self, path: &str) -> bool {
+        self.root.join(path).exists()
+    }
+
+    /// Those of the paths that exist.
+    pub(super) fn existing<'a>(&self, paths: &[&'a str]) -> Vec<&'a str> {
+        let paths = paths.iter().copied();
+        paths.filter(|path| self.has(path)).collect()
+    }
+
+    /// The first of the paths that exists.
+    pub(super) fn first<'a>(&self, paths: &[&'a str]) -> Option<&'a str> {
+        paths.iter().copied().find(|path| self.has(path))
+    }
+
+    /// A file's text, which is empty if it is no readable file.
+    pub(super) fn text(&self, path: &str) -> String {
+        let (path, mut bytes) = (self.root.join(path), Vec::new());
+        let file = path.is_file().then(|| fs::File::open(&path).ok()).flatten();
+        if file.is_none_or(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).is_err()) {
+            return String::new();
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        text.trim_start_matches('\u{feff}').to_owned()
+    }
+
+    pub(super) fn json(&self, path: &str) -> Result<serde_json::Value, String> {
+        serde_json::from_str(&self.text(path))
+            .map_err(|error| format!("{path} is not valid JSON: {error}"))
+    }
+
+    /// The source files whose names have one of these endings, those near the root first.
+    pub(super) fn sources(&self, endings: &[&str]) -> Vec<String> {
+        let (mut found, mut budget) = (Vec::new(), MAX_ENTRIES);
+        let mut folders = VecDeque::from([String::new()]);
+        while let Some(folder) = folders.pop_front() {
+            let entries = fs::read_dir(self.root.join(&folder)).into_iter().flatten();
+            let mut entries: Vec<fs::DirEntry> = entries.flatten().take(budget).collect();
+            budget -= entries.len();
+            entries.sort_by_key(fs::DirEntry::file_name);
+            for entry in entries {
+                let (Ok(name), Ok(kind)) = (entry.file_name().into_string(), entry.file_type())
+                else {
+                    continue;
+                };
+                if name.starts_with('.') || SKIPPED.contains(&name.as_str()) {
+                    continue;
+                }
+                if kind.is_dir() {
+                    folders.push_back(format!("{folder}{name}/"));
+                } else if endings.iter().any(|ending| name.ends_with(ending)) {
+                    found.push(format!("{folder}{name}"));
+                }
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,81 @@
+//! Version requirements as npm, Composer and Python write them.
+
+use std::cmp::Ordering;
+
+/// Whether a release series, such as `[3, 11]`, satisfies a requirement. Parts that the series does
+/// not have are not compared, and what is not a version allows everything.
+pub(super) fn allows(requirement: &str, series: &[u32]) -> bool {
+    let alternatives = requirement.split('|').map(str::trim);
+    let mut alternatives = alternatives.filter(|text| !text.is_empty()).peekable();
+    alternatives.peek().is_none() || alternatives.any(|text| allows_all(text, series))
+}
+
+/// The numbers at the start of a version, up to a wildcard.
+pub(super) fn numbers(version: &str) -> Vec<u32> {
+    let parts = version.trim().trim_start_matches('v').split('.');
+    parts.map_while(|part| part.parse().ok()).collect()
+}
+
+fn allows_all(terms: &str, series: &[u32]) -> bool {
+    if let Some((low, high)) = terms.split_once(" - ") {
+        return holds(">=", low, series) && holds("<=", high, series);
+    }
+    let mut operator = "";
+    terms.split([' ', ',']).all(|term| {
+        let version = term.trim_start_matches(['<', '>', '=', '!', '^', '~']);
+        if version.len() < term.len() {
+            operator = &term[..term.len() - version.len()];
+        }
+        // A space may follow the operator.
+        version.is_empty() || holds(std::mem::take(&mut operator), version, series)
+    })
+}
+
+fn holds(operator: &str, version: &str, series: &[u32]) -> bool {
+    let wanted = numbers(version);
+    let shared = wanted.len().min(series.len());
+    if shared == 0 {
+        return true;
+    }
+    let order = series[..shared].cmp(&wanted[..shared]);
+    let is_finer = wanted.len() > series.len();
+    match operator {
+        ">=" => order.is_ge(),
+        ">" => order.is_gt() || (order.is_eq() && is_finer),
+        "<=" => order.is_le(),
+        "<" => order.is_lt(),
+        "!=" => order.is_ne() || is_finer,
+        "~" | "~=" if wanted.len() > 2 => order.is_eq(),
+        "^" | "~" | "~=" => series[0] == wanted[0] && order.is_ge(),
+        _ => order == Ordering::Equal,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_three_notations_are_understood() {
+        for requirement in [
+            "",
+            "*",
+            "lts/*",
+            ">= 16",
+            "^16 || ^18.2",
+            "v18.17.0",
+            "16 - 18",
+        ] {
+            assert!(allows(requirement, &[18]), "{requirement}");
+        }
+        for requirement in [">=20.9.0", "22.x", ">=14 <18", ">18"] {
+            assert!(!allows(requirement, &[18]), "{requirement}");
+        }
+        for requirement in [">=3.9, <4", "~=3.10", "==3.11.*", "!=3.11.1", "^2.7|^3.1"] {
+            assert!(allows(requirement, &[3, 11]), "{requirement}");
+        }
+        for requirement in ["^3.12", "~=3.10.2", "3.9", ">=3.8,!=3.11.*"] {
+            assert!(!allows(requirement, &[3, 11]), "{requirement}");
+        }
+    }
+}

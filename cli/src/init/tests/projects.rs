@@ -1,0 +1,243 @@
+//! What each kind of repository gets. [`drafted`] also checks that both files are valid.
+
+use super::drafted;
+
+/// Each `present` text is in the pipeline, the fleet or the advice, and no `absent` one is.
+#[track_caller]
+fn check(files: &[(&str, &str)], present: &[&str], absent: &[&str]) {
+    let (pipeline, farm, advice) = drafted(files);
+    let all = format!("{pipeline}\n{farm}\n{advice}");
+    for text in present {
+        assert!(all.contains(text), "`{text}` is missing in:\n{all}");
+    }
+    for text in absent {
+        assert!(!all.contains(text), "`{text}` is in:\n{all}");
+    }
+}
+
+#[test]
+fn a_dockerfile_wins_and_gives_the_port() {
+    let source = [("package.json", "{}"), ("server.js", "app.listen(4100)")];
+    let with = |text| [&source[..], &[("Dockerfile", text)]].concat();
+    check(
+        &with("FROM node:22\nEXPOSE 443 7000\nCMD node server.js\n"),
+        &["dockerfile: Dockerfile", "port: 7000", "`--project node`"],
+        &["npm"],
+    );
+    check(&with("FROM node:22\n"), &["port: 4100"], &[]);
+    check(&with("FROM nginx:1\n"), &["port: 80 "], &[]);
+    check(
+        &[("Containerfile", "FROM busybox\nCMD [\"sleep\", \"9\"]\n")],
+        &["dockerfile: Containerfile", "exposes no port"],
+        &["listen:"],
+    );
+}
+
+#[test]
+fn node_installs_dependencies_apart_from_the_source() {
+    let manifest = r#"{"scripts": {"start": "npm run serve", "serve": "node a.js", "migrate": "knex migrate:latest"},
+        "dependencies": {"knex": "3"}}"#;
+    check(
+        &[
+            ("package.json", manifest),
+            ("package-lock.json", "{}"),
+            ("a.js", "const port = process.env.PORT || 4000;"),
+        ],
+        &[
+            "from: [package.json, package-lock.json]",
+            "npm ci --omit=dev",
+            "web: { command: node a.js }",
+            "node_modules/.bin:$PATH knex migrate:latest",
+            "packages: [nodejs]",
+            "port: 4000",
+            "# hooks: { before: [migrate] }",
+        ],
+        &["build:", "registry"],
+    );
+    check(
+        &[("package.json", "{}"), ("index.js", "")],
+        &["node index.js", "port: 3000"],
+        &["stages:"],
+    );
+}
+
+#[test]
+fn node_builds_with_the_version_and_manager_that_the_project_names() {
+    let manifest = r#"{"engines": {"node": ">=22"}, "scripts": {"build": "tsc", "start": "node dist/a.js"},
+        "dependencies": {"pg": "8"}, "devDependencies": {"typescript": "5"}}"#;
+    let container = ["\"node:22\"", "\"node:22-slim\"", "stage: service, command"];
+    check(&[("package.json", manifest)], &container, &["nodejs"]);
+    for (lock, text, install) in [
+        ("package-lock.json", "{}", "from: { stage: deps }"),
+        ("pnpm-lock.yaml", "", "pnpm install --frozen-lockfile"),
+        ("yarn.lock", "# v1\n", "yarn install --frozen-lockfile"),
+        ("yarn.lock", "#\n__metadata:\n", "yarn install --immutable"),
+    ] {
+        let files = [("package.json", manifest), (lock, text)];
+        check(&files, &[install, " run build"], &[]);
+    }
+    let lock = r#"{"packages": {"node_modules/a": {"engines": {"node": "^20.19 || >=24"}}}}"#;
+    let manifest = r#"{"main": "a.js", "dependencies": {"a": "1"}}"#;
+    let files = [
+        ("package.json", manifest),
+        ("package-lock.json", lock),
+        ("a.js", ""),
+    ];
+    check(&files, &["\"node:24\""], &[]);
+}
+
+#[test]
+fn node_keeps_what_scripts_need() {
+    let manifest = r#"{"scripts": {"start": "tsx a.ts"}, "devDependencies": {"tsx": "4"}}"#;
+    check(&[("package.json", manifest)], &["deps:"], &["--omit=dev"]);
+    let manifest = r#"{"scripts": {"start": "node a.js", "postinstall": "node b.js"}}"#;
+    check(&[("package.json", manifest)], &["npm prune"], &["deps:"]);
+    let manifest = r#"{"scripts": {"start": "echo \"a: #1\", {b} && npm start"}}"#;
+    check(&[("package.json", manifest)], &["packages: [npm]"], &[]);
+    let manifest = r#"{"scripts": {"build": "vite build"}, "devDependencies": {"vite": "5"}}"#;
+    check(
+        &[("package.json", manifest), ("index.html", "")],
+        &["from: /app/dist", "unit: nginx.service"],
+        &["nodejs"],
+    );
+}
+
+#[test]
+fn a_procfile_names_services_and_the_migration() {
+    let procfile = "web: gunicorn shop.wsgi\nqueue_1: celery worker\nrelease: ./up.sh\n# a: b\n";
+    check(
+        &[("requirements.txt", "gunicorn\n"), ("Procfile", procfile)],
+        &["$PATH gunicorn shop.wsgi", "queue-1: {", "$PATH ./up.sh"],
+        &["release:", "pip install gunicorn"],
+    );
+}
+
+#[test]
+fn python_finds_the_application_and_its_server() {
+    let django = [
+        ("requirements.txt", "Django\npsycopg2==2.9\n"),
+        ("manage.py", ""),
+        ("shop/wsgi.py", "application = get_wsgi_application()\n"),
+        ("package.json", "{}"),
+    ];
+    let parts = [
+        "shop.wsgi:application",
+        "pip install gunicorn",
+        "libpq-dev",
+        "manage.py migrate",
+    ];
+    check(&django, &parts, &["npm"]);
+    let fastapi = [
+        (
+            "pyproject.toml",
+            "[project]\nrequires-python = \">=3.12\"\n",
+        ),
+        ("src/shop/main.py", "api: FastAPI = fastapi.FastAPI()\n"),
+    ];
+    let parts = ["--app-dir src shop.main:api", "python:3.13-slim"];
+    check(&fastapi, &parts, &[]);
+    let factory = "import flask\ndef create_app():\n    app = Flask(__name__)\n";
+    for (manifest, text, install) in [
+        ("requirements.txt", "psycopg2-binary", "-r requirements.txt"),
+        ("Pipfile", "", "pipenv install"),
+        ("setup.py", "", "pip install ."),
+        ("pyproject.toml", "[tool.poetry]", "poetry install"),
+        ("uv.lock", "", "uv sync"),
+    ] {
+        let files = [
+            ("pyproject.toml", ""),
+            (manifest, text),
+            ("shop/__init__.py", factory),
+        ];
+        check(&files, &[install, "'shop:create_app()'"], &["gcc"]);
+    }
+}
+
+#[test]
+fn go_builds_the_server_among_several_programs() {
+    let program = "package main\nfunc main() {}\n";
+    let server = "package main\nfunc main() {\n\thttp.ListenAndServe(\":9090\", nil)\n}\n";
+    let mut files = vec![
+        ("go.mod", "module a\n\ngo 1.19\n"),
+        ("cmd/admin/main.go", program),
+        ("cmd/shop/main.go", server),
+        ("templates/a.html", ""),
+    ];
+    let parts = ["golang-go", "./cmd/shop", "port: 9090", "from: [templates]"];
+    check(&files, &parts, &["gcc"]);
+    files.extend([("go.mod", "go 1.23.4\n"), ("main.go", program)]);
+    check(&files, &["\"golang:1.23\"", "/out/server .,"], &[]);
+}
+
+#[test]
+fn java_runs_a_bundle_or_a_main_class() {
+    let main = (
+        "src/main/java/a/Shop.java",
+        "package a;\nclass Shop { public static void main(String[] args) {} }",
+    );
+    let parts = [
+        "copy-dependencies",
+        "'/app/*' a.Shop",
+        "default-jre-headless",
+    ];
+    check(&[("pom.xml", "<dependency>"), main], &parts, &["registry"]);
+    let spring = [
+        (
+            "pom.xml",
+            "<java.version>21</java.version> spring-boot-maven-plugin",
+        ),
+        (
+            "src/main/resources/application.properties",
+            "server.port=8090",
+        ),
+    ];
+    let parts = ["temurin-21", "temurin:21-jre", "java -jar", "port: 8090"];
+    check(&spring, &parts, &["default-jdk"]);
+    let script = ("build.gradle.kts", "plugins { application }");
+    check(&[script, main], &["gradle:jdk17", "installDist"], &[]);
+    let wrapped = [
+        ("build.gradle", "id 'org.springframework.boot'"),
+        ("gradle/wrapper/gradle-wrapper.jar", ""),
+    ];
+    check(&wrapped, &["sh gradlew --no-daemon bootJar"], &["registry"]);
+}
+
+#[test]
+fn php_gets_its_extensions_and_both_servers() {
+    let manifest = r#"{"require": {"php": "^8.3", "ext-intl": "*", "ext-json": "*"}}"#;
+    check(
+        &[
+            ("composer.json", manifest),
+            ("public/index.php", ""),
+            ("artisan", ""),
+        ],
+        &[
+            "php-intl",
+            "root /app/public;",
+            "php8.2-fpm.service",
+            "artisan migrate",
+            "requires PHP ^8.3",
+        ],
+        &["php-json"],
+    );
+    check(
+        &[("index.php", "")],
+        &["root /app;", "vendor/"],
+        &["stages:"],
+    );
+}
+
+#[test]
+fn a_repository_without_a_service_gets_the_starter_and_the_reason() {
+    for (file, text, reason) in [
+        ("package.json", "{", "not valid JSON"),
+        ("package.json", "[]", "no `start` script"),
+        ("go.mod", "", "no `package main`"),
+        ("pom.xml", "", "`main` method"),
+        ("composer.json", "{}", "no index.php"),
+        ("requirements.txt", "", "Procfile"),
+        ("Dockerfile", "FROM a\nFETCH b\n", "FETCH"),
+    ] {
+        check(&[(file, text)], &[reason, "/etc/motd"], &["kind: Fleet"]);
+    }
+}
