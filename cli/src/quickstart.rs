@@ -71,6 +71,9 @@ pub struct QuickstartArgs {
     /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
     #[arg(long, value_name = "HOST:PORT", value_parser = permit)]
     permit: Vec<String>,
+    /// Start the farm with only the team `demo`, and push nothing.
+    #[arg(long)]
+    no_demo: bool,
     /// Exit after the demo, with 0 on success and 1 on failure.
     #[arg(long)]
     exit: bool,
@@ -186,7 +189,7 @@ async fn quickstart(
     let up = AtomicBool::new(false);
     let supervisor = (ProcessSupervisor::new(held.clone()), &up);
     run_until_exit(&layout, &farm, events, args, tasks, &ui, supervisor, async {
-        let (client, stage) = set_up(&layout, &farm, counter, tasks, &ui, held).await?;
+        let client = set_up(&layout, args.no_demo).await?;
         drop(waiting);
         up.store(true, Ordering::Relaxed);
         let started = clock.monotonic() - begun;
@@ -201,6 +204,11 @@ async fn quickstart(
                 context.name
             ));
         }
+        if args.no_demo {
+            ui.print_line(report::first_steps(&layout, &context));
+            return Ok(true);
+        }
+        let stage = prepare_demo(&layout, &farm, client, counter, tasks, &ui, held).await?;
         let report = run_demo(&stage, started).await?;
         report.print();
         let good = report.passed();
@@ -316,19 +324,14 @@ async fn until(at: Option<Duration>) {
     }
 }
 
-/// Initializes the started farm with a name, tokens, resources and a repository.
-async fn set_up(
-    layout: &QuickstartLayout,
-    farm: &FarmNamespace,
-    counter: StepCounter,
-    tasks: &TaskRegistry,
-    ui: &DemoUi,
-    held: HeldProcesses,
-) -> anyhow::Result<(FarmClient, DemoContext)> {
+/// Initializes the started farm with a name, tokens and resources.
+async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<FarmClient> {
     let admin = layout.token("admin")?;
     let client = FarmClient::new(&layout.members(), Some(&admin))?;
     init_farm(layout, &client).await?;
-    for document in example::resources(layout.fleet(), REPOSITORY) {
+    let mut documents = example::resources(layout.fleet(), REPOSITORY);
+    documents.retain(|document| !only_team || document.contains("\nkind: Team\n"));
+    for document in documents {
         let request = ApplyResourceRequest {
             request_id: random::request_id(),
             document,
@@ -344,7 +347,21 @@ async fn set_up(
             .await
             .context("apply the example's resources")?;
     }
-    let you = user_token(layout, &client).await?;
+    user_token(layout, &client).await?;
+    Ok(client)
+}
+
+/// Creates the demo's repository, and starts its load and its observers.
+async fn prepare_demo(
+    layout: &QuickstartLayout,
+    farm: &FarmNamespace,
+    client: FarmClient,
+    counter: StepCounter,
+    tasks: &TaskRegistry,
+    ui: &DemoUi,
+    held: HeldProcesses,
+) -> anyhow::Result<DemoContext> {
+    let you = layout.token("you")?;
     let remotes = layout
         .members()
         .iter()
@@ -353,14 +370,15 @@ async fn set_up(
     let repository = DemoRepository::open(&layout.repository(), remotes, &you).await?;
     let last = example::version(repository.folder());
     example::write(repository.folder()).context("write the example")?;
-    let observer = VersionObserver::start(tasks);
+    let ended = tasks.cancelled().child_token();
+    let observer = VersionObserver::start(ended.clone(), tasks);
     let fleet = follow_fleet(&client, &observer, tasks);
-    let load = LoadGenerator::start(layout.fleet(), tasks.cancelled(), tasks);
-    let stage = DemoContext {
+    let load = LoadGenerator::start(layout.fleet(), ended.clone(), tasks);
+    Ok(DemoContext {
         farm: farm.clone(),
         held,
         run: std::sync::Mutex::default(),
-        client: client.clone(),
+        client,
         repository,
         fleet,
         load,
@@ -369,8 +387,8 @@ async fn set_up(
         ui: ui.clone(),
         mark: random::request_id(),
         last,
-    };
-    Ok((client, stage))
+        _stops_load: ended.drop_guard(),
+    })
 }
 
 /// The example's repository, hosted by the farm itself.
@@ -406,19 +424,15 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
     }
 }
 
-/// The token for the user's later commands. The farm issues it, and it is saved with the other
-/// tokens.
-async fn user_token(
-    layout: &QuickstartLayout,
-    client: &FarmClient,
-) -> anyhow::Result<oast_daemon::secret::Secret<String>> {
+/// Has the farm issue the token for the user's later commands, unless it knows the saved one.
+async fn user_token(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Result<()> {
     let kept = layout.token("you")?;
     let known = FarmClient::new(client.addresses(), Some(&kept))?;
     let asked = known
         .call(|member| async move { member.operator().who_am_i(WhoAmIRequest {}).await })
         .await;
     if asked.is_ok() {
-        return Ok(kept);
+        return Ok(());
     }
     let request = CreateTokenRequest {
         request_id: random::request_id(),
@@ -436,7 +450,7 @@ async fn user_token(
         .await
         .context("make a token for you")?;
     layout.save_token("you", &made.token)?;
-    layout.token("you")
+    Ok(())
 }
 
 /// Runs the four pushes and collects their results.

@@ -59,6 +59,8 @@ pub struct DemoContext {
     pub mark: String,
     /// The site's last version number, if this data was used before.
     pub last: u32,
+    /// Ends the load and the observer with the demo, however that ends.
+    pub _stops_load: tokio_util::sync::DropGuard,
 }
 
 /// The result of one push.

@@ -12,6 +12,7 @@ use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_http::HttpConnection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
 
 use super::load::read_version;
 
@@ -30,11 +31,10 @@ pub struct VersionObserver {
 }
 
 impl VersionObserver {
-    /// Starts polling. [`VersionObserver::watch`] sets the instances to poll.
-    pub fn start(tasks: &TaskRegistry) -> VersionObserver {
+    /// Polls until `stopped`. [`VersionObserver::watch`] sets the instances to poll.
+    pub fn start(stopped: CancellationToken, tasks: &TaskRegistry) -> VersionObserver {
         let observer = VersionObserver::default();
         let own = observer.clone();
-        let stopped = tasks.cancelled();
         tasks.spawn("observer", TaskPolicy::BACKGROUND, async move {
             let clock = SystemClock;
             while !stopped.is_cancelled() {

@@ -234,19 +234,35 @@ fn seconds(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }
 
+/// The line that selects this farm, if commands would use another.
+fn choose_context(context: &LocalContext) -> String {
+    match context.current {
+        true => String::new(),
+        false => format!("  export OAST_CONTEXT={}\n", context.name),
+    }
+}
+
+/// [`next_steps`] for a farm without the demo.
+pub fn first_steps(layout: &QuickstartLayout, context: &LocalContext) -> String {
+    let member = layout.members().into_iter().next().unwrap_or_default();
+    format!(
+        "\nOpen http://{member}/, and try in another terminal\n{}  cd YOUR-REPOSITORY && oast init\n\
+         The token for `git push` is in {}, and `oast` is {}.",
+        choose_context(context),
+        layout.root().join("tokens/you").display(),
+        layout.exe().display(),
+    )
+}
+
 /// Addresses to open and commands that work as typed.
 pub fn next_steps(layout: &QuickstartLayout, context: &LocalContext) -> String {
     let member = layout.members().into_iter().next().unwrap_or_default();
-    // Commands use another farm unless this context is selected.
-    let choose = match context.current {
-        true => String::new(),
-        false => format!("  export OAST_CONTEXT={}\n", context.name),
-    };
+    let choose = choose_context(context);
     format!(
         "\nOpen\n  http://{member}/          runs, logs, instances\n  http://{}/          the fleet through its load balancer\n\
          \nTry, in another terminal\n{choose}  oast run list\n  oast fleet show {FLEET}\n  oast rollout status {FLEET}\n  \
          oast logs $(oast run list -o name | head -n 1)\n  oast image export web --format vhd -o web.vhd\n  \
-         cd YOUR-REPOSITORY && oast init && oast run\n  \
+         cd YOUR-REPOSITORY && oast init\n  \
          git -C {} push http://you:TOKEN@{member}/git/web.git\n\
          where TOKEN is in {}, and `oast` is {}.",
         layout.fleet(),
