@@ -179,6 +179,12 @@ impl DatabaseServer {
         Ok(server)
     }
 
+    /// The administrator's client with its arguments, up to the option that takes a statement.
+    #[must_use]
+    pub fn client(&self) -> &[String] {
+        &self.client[..self.client.len() - 1]
+    }
+
     /// Runs a statement as the administrator, and returns its rows, one per line.
     ///
     /// # Errors

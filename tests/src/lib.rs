@@ -23,6 +23,7 @@ pub mod debian;
 pub mod delay;
 pub mod dice;
 pub mod documents;
+pub mod examples;
 pub mod farm;
 pub mod faults;
 pub mod git;

@@ -36,6 +36,14 @@ impl Quickstart {
     /// # Errors
     /// No ports, or no process.
     pub fn start(oast: &Path, name: &str) -> Result<Quickstart> {
+        Quickstart::start_with(oast, name, &[])
+    }
+
+    /// [`Quickstart::start`] with further options.
+    ///
+    /// # Errors
+    /// No ports, or no process.
+    pub fn start_with(oast: &Path, name: &str, options: &[&str]) -> Result<Quickstart> {
         let folder = tempfile::Builder::new()
             .prefix(&format!("oast-test-{name}-"))
             .tempdir()?;
@@ -45,6 +53,7 @@ impl Quickstart {
             .args(["quickstart", "--data"])
             .arg(folder.path().join("data"))
             .args(["--port-base", &ports.base().to_string()])
+            .args(options)
             .current_dir(folder.path())
             .env("HOME", folder.path())
             .stdin(Stdio::null())

@@ -8,6 +8,7 @@ mod boot;
 mod clients;
 mod cluster;
 mod disturbed;
+mod examples;
 mod failover;
 mod far_store;
 mod faults;

@@ -114,3 +114,17 @@ fn the_complete_files_in_the_readme_and_the_guides_are_right() {
         assert_eq!(problems, [], "{page}");
     }
 }
+
+#[test]
+fn each_application_is_valid_and_has_at_most_70_lines() {
+    for name in ["base", "dockerfile", "go", "java", "node", "php"] {
+        let pipeline = example(&format!("{name}/oast.yaml"));
+        let farm = example(&format!("{name}/farm.yaml"));
+        let problems = oast_model::pipeline::parse("oast.yaml", &pipeline).problems;
+        assert_eq!(problems, [], "{name}");
+        let problems = oast_model::resource::parse("farm.yaml", &farm).problems;
+        assert_eq!(problems, [], "{name}");
+        let lines = pipeline.lines().count() + farm.lines().count();
+        assert!(lines <= 70, "{name} has {lines} lines");
+    }
+}

@@ -1,0 +1,96 @@
+//! What `oast init` writes reaches a fleet without an edit. The tutorial covers plain Node.js.
+
+use anyhow::{Result, ensure};
+use oast_registry::testing::TestImage;
+use oast_tests::examples::ExampleFarm;
+use oast_tests::git::Copy;
+use oast_tests::http;
+
+use super::start_farm;
+
+/// Each application answers `/` with this text.
+const PAGE: &str = "it works";
+
+async fn deploy(farm: &ExampleFarm, name: &str, files: &[(&str, &str)]) -> Result<()> {
+    let copy = Copy::new()?;
+    copy.commit("Add the application", files)?;
+    let (cli, listen) = (farm.cli(&copy), farm.next_address().to_string());
+    let options = ["--name", name, "--listen", &listen, "--base", "debian-12"];
+    cli.good(&[&["init"], &options[..]].concat())?;
+    cli.good(&["validate", "oast.yaml", "farm.yaml"])?;
+    cli.good(&["apply", "-f", "farm.yaml", "--yes"])?;
+    let commit = copy.commit("Add a pipeline", &[])?;
+    copy.push(&farm.farm, 1, &format!("demo/{name}"))?;
+    farm.successful_run(&commit).await?;
+    let page = http::get(&listen, "/")?;
+    ensure!(page.status == 200 && page.body.contains(PAGE), "{page:?}");
+    Ok(())
+}
+
+async fn scenario(name: &str, files: &[(&str, &str)]) -> Result<()> {
+    let Some(farm) = start_farm(&format!("init_deploys_{name}")).await? else {
+        return Ok(());
+    };
+    let busybox = TestImage::busybox();
+    farm.registry.push("library/busybox:1", &busybox);
+    farm.farm.explain(deploy(&farm, name, files).await)?;
+    farm.finish().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_a_dockerfile() -> Result<()> {
+    let dockerfile = "FROM busybox:1\nCOPY index.html /www/\nEXPOSE 7000\nCMD [\"httpd\", \"-f\", \"-p\", \"7000\", \"-h\", \"/www\"]\n";
+    let files = [("Dockerfile", dockerfile), ("index.html", PAGE)];
+    scenario("dockerfile", &files).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_go() -> Result<()> {
+    let program = r#"package main
+
+import "net/http"
+
+func main() {
+	http.ListenAndServe(":9090", http.FileServer(http.Dir("static")))
+}
+"#;
+    let files = [
+        ("go.mod", "module example.com/site\n\ngo 1.19\n"),
+        ("cmd/site/main.go", program),
+        ("static/index.html", PAGE),
+    ];
+    scenario("go", &files).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_php() -> Result<()> {
+    let manifest = r#"{"require": {"php": ">=8.1"}, "autoload": {"psr-4": {"Site\\": "src/"}}}"#;
+    let class = "<?php namespace Site; class Page { const TEXT = 'it works'; }";
+    let index = "<?php require __DIR__ . '/../vendor/autoload.php'; echo Site\\Page::TEXT;";
+    // This lock file keeps Composer from asking Packagist.
+    let lock = r#"{"packages": [], "packages-dev": []}"#;
+    let files = [
+        ("composer.json", manifest),
+        ("composer.lock", lock),
+        ("src/Page.php", class),
+        ("public/index.php", index),
+    ];
+    scenario("php", &files).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_python() -> Result<()> {
+    let program = "from flask import Flask\n\nsite = Flask(__name__)\nsite.add_url_rule('/', 'page', lambda: 'it works')\n";
+    let files = [("requirements.txt", "flask\n"), ("shop/web.py", program)];
+    scenario("python", &files).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn init_deploys_typescript() -> Result<()> {
+    let manifest = r#"{"scripts": {"build": "tsc --outDir dist server.ts", "start": "node dist/server.js"},
+        "dependencies": {"express": "4"}, "devDependencies": {"typescript": "5.4"}}"#;
+    let program = "declare const require: any;\n\
+        require('express')().get('/', (_: any, answer: any) => answer.send('it works')).listen(4000);\n";
+    let files = [("package.json", manifest), ("server.ts", program)];
+    scenario("typescript", &files).await
+}
