@@ -28,6 +28,11 @@ fn bench(workspace: &CargoWorkspace, name: &str, args: &[&str]) -> Result<bool> 
     succeeds(&mut command)
 }
 
+/// Measures one changed line of each example, from the push to a fleet, beside `buildah`.
+pub fn apps(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+    farm(workspace, "apps", args)
+}
+
 /// Compares three members with well-known systems, in one run.
 pub fn coordinator(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     farm(workspace, "coordinator", args)

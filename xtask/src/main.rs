@@ -60,6 +60,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   needs            only install what the suites need
   bench coordinator [--seconds N] [--rounds N] [--clients N,N..]
                    three members beside three etcd servers and PostgreSQL with two standbys
+  bench apps [--rounds N] [--example NAME]..
+                   one changed line of each example, from the push to a fleet, beside buildah
   bench bake [--rounds N] [--short]
                    the disk engine beside mmdebstrap and mkosi; --short leaves 50 versions and 8 bakes at once out
   bench bakes      bakes beside those of the newest release; --rounds N (10), --from, --old
@@ -92,6 +94,7 @@ fn main() -> ExitCode {
         ["fuzz", args @ ..] => fuzz::run(&workspace, args),
         ["needs"] => test::needs(&workspace),
         ["bench", "coordinator", args @ ..] => bench::coordinator(&workspace, args),
+        ["bench", "apps", args @ ..] => bench::apps(&workspace, args),
         ["bench", "bake", args @ ..] => bench::bake(&workspace, args),
         ["bench", "bakes", args @ ..] => upgrade::bakes(&workspace, args),
         ["bench", "memory"] => bench::memory(&workspace),

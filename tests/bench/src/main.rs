@@ -1,4 +1,4 @@
-//! `cargo xtask bench coordinator`, `bakes`, `pages`, `rollout` and `scale`, `cargo xtask upgrade`
+//! `cargo xtask bench coordinator`, `apps`, `bakes`, `pages`, `rollout` and `scale`, `upgrade`
 //! and `record farm`, each in a module of its name. The first: three members beside three etcd
 //! servers and PostgreSQL with two synchronous standbys, on one machine, in one run, interleaved.
 //!
@@ -14,6 +14,7 @@
     reason = "a bench reads clocks, starts processes and prints"
 )]
 
+mod apps;
 mod bakes;
 mod claim;
 mod etcd_wire;
@@ -47,6 +48,8 @@ const USAGE: &str = "usage: oast-bench coordinator [--only starts|unary|streamed
 struct Options {
     /// The one measurement that is wanted.
     only: Option<Part>,
+    /// The examples to measure; all if there are none.
+    examples: Vec<String>,
     oast: PathBuf,
     /// The binary of an earlier version, where two are needed.
     old: PathBuf,
@@ -93,6 +96,10 @@ async fn main() -> Result<()> {
         Some("upgrade") => {
             let options = options(args)?;
             return upgrade::upgrade(&options.old, &options.oast).await;
+        }
+        Some("apps") => {
+            let options = options(args)?;
+            return apps::apps(&options.oast, &options.examples, options.rounds).await;
         }
         Some("bakes") => {
             let options = options(args)?;
@@ -264,7 +271,8 @@ fn options(args: Vec<String>) -> Result<Options> {
     let known = matches!(
         what.as_deref(),
         Some(
-            "bakes"
+            "apps"
+| "bakes"
                 | "coordinator"
                 | "memory"
                 | "pages"
@@ -277,6 +285,7 @@ fn options(args: Vec<String>) -> Result<Options> {
     ensure!(known, USAGE);
     let mut options = Options {
         only: None,
+        examples: Vec::new(),
         oast: PathBuf::new(),
         old: PathBuf::new(),
         to: PathBuf::new(),
@@ -295,6 +304,7 @@ fn options(args: Vec<String>) -> Result<Options> {
                     _ => bail!(USAGE),
                 });
             }
+            "--example" => options.examples.push(value),
             "--oast" => options.oast = value.into(),
             "--old" => options.old = value.into(),
             "--to" => options.to = value.into(),

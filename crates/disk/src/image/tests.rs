@@ -237,7 +237,7 @@ fn a_patched_disk_is_the_disk_of_its_chain() {
 
     let undone = f.root.join("undone.raw");
     copy_disk(&patched, &undone).unwrap();
-    let file = fs::File::options().write(true).open(&undone).unwrap();
+    let file = File::options().write(true).open(&undone).unwrap();
     changes.undo[0].apply(&file).unwrap();
     assert!(fs::read(&undone).unwrap() == before, "the patch is undone");
 

@@ -1,0 +1,107 @@
+//! Splits a run's time into the parts that are not Oast's own work.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::Result;
+use oast_proto::v1::{GetRolloutRequest, Run, TailLogsRequest};
+use oast_tests::api::call;
+use oast_tests::farm::Farm;
+
+/// Seconds of a run, by what it waited for.
+pub(super) struct RunTimeline {
+    /// The pipeline's `run` steps, including the storing of their layers.
+    pub building: f64,
+    /// Instances that boot and start the application: in the boot test, the hook and the batches.
+    pub starting: f64,
+    pub soaking: f64,
+}
+
+impl RunTimeline {
+    pub(super) async fn of(farm: &Farm, run: &Run) -> Result<RunTimeline> {
+        let steps = run.tasks.iter().flat_map(|task| &task.steps);
+        let commands = steps.filter(|step| !step.cached && step.title.starts_with("run "));
+        let building_ms: u64 = commands.map(|step| step.took_ms).sum();
+
+        let tests = run.tasks.iter().filter(|task| task.kind == "test");
+        let testing: f64 = (tests.flat_map(|task| &task.attempts))
+            .map(|attempt| seconds(attempt.granted_at_ms, attempt.ended_at_ms))
+            .sum();
+
+        let mut soaking_ms = 0;
+        for rollout in &run.rollouts {
+            let request = GetRolloutRequest {
+                rollout: rollout.clone(),
+            };
+            let rollout = farm.api(1)?.fleets().get_rollout(call(request)).await?;
+            let batches = rollout.into_inner().batches;
+            soaking_ms += batches.iter().map(|batch| batch.soak_ms).sum::<u64>();
+        }
+        Ok(RunTimeline {
+            building: seconds(0, building_ms),
+            starting: testing + starting(&log_lines(farm, &run.id).await?),
+            soaking: seconds(0, soaking_ms),
+        })
+    }
+
+    pub(super) fn accounted(&self) -> f64 {
+        self.building + self.starting + self.soaking
+    }
+}
+
+/// The seconds in which at least one instance was between its creation and its first result.
+fn starting(lines: &[(u64, String)]) -> f64 {
+    let (mut open, mut since, mut total) = (0_u32, 0, 0.0);
+    for (at, text) in lines {
+        if text.contains(": replace by ") || text.starts_with("starting a temporary instance") {
+            since = if open == 0 { *at } else { since };
+            open += 1;
+        } else if open > 0 && (text.ends_with(" and serves") || text.ends_with("` succeeded")) {
+            open -= 1;
+            total += if open == 0 { seconds(since, *at) } else { 0.0 };
+        }
+    }
+    total
+}
+
+/// The lines of a run's log so far, with their times.
+pub(super) async fn log_lines(farm: &Farm, run: &str) -> Result<Vec<(u64, String)>> {
+    let request = TailLogsRequest {
+        run: run.to_owned(),
+        ..TailLogsRequest::default()
+    };
+    let mut stream = farm.api(1)?.runs().tail_logs(call(request)).await?.into_inner();
+    let mut lines = Vec::new();
+    while let Some(more) = stream.message().await? {
+        for line in more.lines {
+            lines.push((line.at_ms, String::from_utf8_lossy(&line.text).into_owned()));
+        }
+    }
+    Ok(lines)
+}
+
+pub(super) fn now_ms() -> Result<u64> {
+    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?)
+}
+
+pub(super) fn seconds(from_ms: u64, to_ms: u64) -> f64 {
+    to_ms.saturating_sub(from_ms) as f64 / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_that_start_together_count_once() {
+        let lines = [
+            (0, "starting a temporary instance of a:2 for `migrate`"),
+            (1000, "`migrate` succeeded"),
+            (2000, "a-0: replace by a:2"),
+            (2100, "a-1: replace by a:2"),
+            (3000, "a-0: runs a:2 and serves"),
+            (3500, "a-1: runs a:2 and serves"),
+        ];
+        let lines = lines.map(|(at, text)| (at, text.to_owned()));
+        assert!((starting(&lines) - 2.5).abs() < 1e-9);
+    }
+}
