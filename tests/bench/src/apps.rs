@@ -66,7 +66,9 @@ async fn measure(
     rounds: usize,
 ) -> Result<()> {
     let farm = &examples.farm;
-    let deployed = examples.deploy(example, ExampleFleets::ProductionOnly).await?;
+    let deployed = examples
+        .deploy(example, ExampleFleets::ProductionOnly)
+        .await?;
     builder.build(example, deployed.copy.folder())?;
     let (mut pushes, mut theirs) = (Vec::new(), Vec::new());
     for round in 1..=rounds {
@@ -86,15 +88,31 @@ async fn measure(
     println!("\n{}: medians of {rounds} rounds", example.name());
     row("push to fleet, s", of(&|push| push.total), Some(limit));
     row("  build steps", of(&|push| push.timeline.building), None);
-    row("  boots and starts", of(&|push| push.timeline.starting), None);
+    row(
+        "  boots and starts",
+        of(&|push| push.timeline.starting),
+        None,
+    );
     row("  soak", of(&|push| push.timeline.soaking), None);
     let own = of(&|push| push.total - push.timeline.accounted());
     row("  Oast's own work", own, Some(2.0));
-    row("push to disk, s (target: buildah)", rebuild, Some(median(&theirs)));
-    row("  beside a cold base", disturbed.rebuild, Some(2.0 * rebuild));
+    row(
+        "push to disk, s (target: buildah)",
+        rebuild,
+        Some(median(&theirs)),
+    );
+    row(
+        "  beside a cold base",
+        disturbed.rebuild,
+        Some(2.0 * rebuild),
+    );
     row("changed files, MiB", changed / MIB, None);
     let allowed = 2.0 * changed / MIB + 20.0;
-    row("written at most, MiB", most_written as f64 / MIB, Some(allowed));
+    row(
+        "written at most, MiB",
+        most_written as f64 / MIB,
+        Some(allowed),
+    );
     Ok(())
 }
 
@@ -115,11 +133,16 @@ async fn push(farm: &Farm, deployed: &DeployedExample<'_>, heading: &str) -> Res
     let waited = began.elapsed();
     ensure!(run.phase == "succeeded", "{run:?}");
     let written = writes::written_bytes(farm)?.saturating_sub(written_before);
-    deployed.expect_heading(&deployed.production, heading).await?;
+    deployed
+        .expect_heading(&deployed.production, heading)
+        .await?;
     let bake = run.tasks.iter().find(|task| task.kind == "bake");
     let baked_ms = bake.context("the run has a bake")?.ended_at_ms;
     let total = timeline::seconds(began_ms, run.ended_at_ms);
-    ensure!(total <= waited.as_secs_f64() + 0.01, "the clock has changed");
+    ensure!(
+        total <= waited.as_secs_f64() + 0.01,
+        "the clock has changed"
+    );
     Ok(PushFigures {
         total,
         rebuild: timeline::seconds(began_ms, baked_ms),
@@ -153,7 +176,12 @@ async fn begin_cold_bake(farm: &Farm, example: Example) -> Result<Run> {
         no_cache: true,
         ..SubmitRunRequest::default()
     };
-    let run = farm.api(1)?.runs().submit_run(call(request)).await?.into_inner();
+    let run = farm
+        .api(1)?
+        .runs()
+        .submit_run(call(request))
+        .await?
+        .into_inner();
     until("the cold base is being built", COLD_LIMIT, async || {
         let lines = log_lines(farm, &run.id).await?;
         let has_begun = lines.iter().any(|(_, text)| text == "base debian-12");

@@ -272,7 +272,7 @@ fn options(args: Vec<String>) -> Result<Options> {
         what.as_deref(),
         Some(
             "apps"
-| "bakes"
+                | "bakes"
                 | "coordinator"
                 | "memory"
                 | "pages"

@@ -171,7 +171,13 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     (
         "oast-bench",
-        &["oast-tests", "oast-proto", "oast-daemon", "oast-model"],
+        &[
+            "oast-tests",
+            "oast-proto",
+            "oast-daemon",
+            "oast-model",
+            "oast-registry",
+        ],
     ),
     (
         "oast-sim",

@@ -69,7 +69,12 @@ pub(super) async fn log_lines(farm: &Farm, run: &str) -> Result<Vec<(u64, String
         run: run.to_owned(),
         ..TailLogsRequest::default()
     };
-    let mut stream = farm.api(1)?.runs().tail_logs(call(request)).await?.into_inner();
+    let mut stream = farm
+        .api(1)?
+        .runs()
+        .tail_logs(call(request))
+        .await?
+        .into_inner();
     let mut lines = Vec::new();
     while let Some(more) = stream.message().await? {
         for line in more.lines {
@@ -80,7 +85,10 @@ pub(super) async fn log_lines(farm: &Farm, run: &str) -> Result<Vec<(u64, String
 }
 
 pub(super) fn now_ms() -> Result<u64> {
-    Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis().try_into()?)
+    Ok(SystemTime::now()
+        .duration_since(UNIX_EPOCH)?
+        .as_millis()
+        .try_into()?)
 }
 
 pub(super) fn seconds(from_ms: u64, to_ms: u64) -> f64 {
