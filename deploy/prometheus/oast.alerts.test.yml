@@ -382,6 +382,10 @@ tests:
     input_series:
       - series: oast_raft_leader_changes_total{instance="a"}
         values: "0x70 1 2 3 4 5 6 7x30"
+      - series: oast_image_scans{instance="a", team="shop", result="failed"}
+        values: "0x70 1x36"
+      - series: oast_image_scans{instance="a", team="pay", result="passed"}
+        values: "1x106"
       - series: oast_gallery_removals{instance="a", team="shop", state="failing"}
         values: "0x30 1x76"
       - series: oast_gallery_removals{instance="a", team="pay", state="pending"}
@@ -407,6 +411,14 @@ tests:
               summary: Polling a repository of team shop fails or skips a branch.
               runbook: docs/runbooks/repository-failing.md
               runbook_url: /repository-failing.md
+      - eval_time: 97m
+        alertname: OastRescanFailing
+        exp_alerts:
+          - exp_labels: { severity: ticket, team: shop, result: failed }
+            exp_annotations:
+              summary: The rescan of a version that team shop uses has failed.
+              runbook: docs/runbooks/rescan-failing.md
+              runbook_url: /rescan-failing.md
       - eval_time: 97m
         alertname: OastGalleryRemovalFailing
         exp_alerts:

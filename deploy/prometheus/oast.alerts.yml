@@ -273,6 +273,16 @@ groups:
           summary: "Polling a repository of team {{ $labels.team }} fails or skips a branch."
           runbook: docs/runbooks/repository-failing.md
           runbook_url: "{{ $externalLabels.runbooks }}/repository-failing.md"
+      - alert: OastRescanFailing
+        expr: |
+          sum by (team, result) (oast_image_scans{result!="passed"}) > 0
+        for: 5m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The rescan of a version that team {{ $labels.team }} uses has {{ $labels.result }}."
+          runbook: docs/runbooks/rescan-failing.md
+          runbook_url: "{{ $externalLabels.runbooks }}/rescan-failing.md"
       - alert: OastGalleryRemovalFailing
         expr: |
           sum by (team) (oast_gallery_removals{state="failing"}) > 0

@@ -18,12 +18,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use oast_attest::dpkg;
 use oast_attest::dsse;
 use oast_attest::hash::{FileHasher, sha256};
+use oast_attest::inventory::{EvidenceKind, FileFinding, PackageInventory};
 use oast_attest::key::SigningKey;
 use oast_attest::licence;
 use oast_attest::os::OsRelease;
@@ -178,6 +180,72 @@ fn a_bill_has_the_packages_that_syft_and_dpkg_find_and_fits_the_published_schema
         String::from_utf8_lossy(&syft.stderr)
     );
     ask(&bin, "bills", folder.path());
+}
+
+/// Reads the files below `folder`, which has no symbolic links.
+fn find(root: &Path, folder: &Path, findings: &mut Vec<(String, FileFinding)>) {
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        let metadata = path.metadata().unwrap();
+        let name = path.strip_prefix(root).unwrap().to_str().unwrap();
+        if metadata.is_dir() {
+            find(root, &path, findings);
+        } else if let Some(kind) = EvidenceKind::of(name, metadata.mode(), metadata.len()) {
+            let file = fs::File::open(&path).unwrap();
+            let mut read = |from: u64, into: &mut [u8]| file.read_exact_at(into, from);
+            let finding = kind.read(name, metadata.len(), &mut read).unwrap();
+            findings.extend(finding.map(|finding| (name.to_owned(), finding)));
+        }
+    }
+}
+
+/// The roots that `applications.py` lays out include a real Go program and real Python packages.
+#[test]
+fn applications_and_containers_have_the_packages_that_syft_finds() {
+    let Some(bin) = judges() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    ask(&bin, "lay_out", folder.path());
+    let (root, mut findings) = (folder.path().join("root"), Vec::new());
+    find(&root, &root, &mut findings);
+    let findings = findings.iter().map(|(path, one)| (path.as_str(), one));
+    let inventory = PackageInventory::assemble(&findings.collect(), &|_| None);
+    assert_eq!(inventory.unreadable, []);
+    let bom = Sbom {
+        image: "web".to_owned(),
+        disk: "5a".repeat(32),
+        base: "debian-12".to_owned(),
+        arch: "amd64".to_owned(),
+        created: "2026-11-23T06:00:00Z".to_owned(),
+        os: inventory.os,
+        packages: inventory.packages,
+        others: inventory.others,
+        files: Vec::new(),
+    };
+    write(folder.path(), "ours.cdx.json", &cyclonedx(&bom));
+    write(folder.path(), "ours.spdx.json", &spdx(&bom));
+    ask(&bin, "compare", folder.path());
+}
+
+/// This test program is a Rust program without a list of its crates.
+#[test]
+fn a_plain_rust_program_shows_crates_that_it_links() {
+    let program = fs::read(std::env::current_exe().unwrap()).unwrap();
+    let mut read = |from: u64, into: &mut [u8]| {
+        into.copy_from_slice(&program[from as usize..][..into.len()]);
+        Ok(())
+    };
+    let finding = EvidenceKind::Program.read("judges", program.len() as u64, &mut read);
+    let Some(FileFinding::Packages { packages, .. }) = finding.unwrap() else {
+        panic!("no crates were found");
+    };
+    let lock = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../Cargo.lock");
+    let lock = fs::read_to_string(lock).unwrap();
+    let json = packages.iter().find(|one| one.name == "serde_json");
+    let entry = format!(
+        "name = \"serde_json\"\nversion = \"{}\"",
+        json.unwrap().version
+    );
+    assert!(lock.contains(&entry), "{packages:?}");
 }
 
 /// The readers of the specifications' own authors accept what we sign, and refuse it when a byte is

@@ -314,3 +314,69 @@ fn only_known_licences_become_spdx_expressions() {
         assert_eq!(spdx_expression(text).as_deref(), expected, "{text}");
     }
 }
+
+fn rpm_databases() -> [(&'static str, Vec<u8>); 3] {
+    let unpack = |packed: &[u8]| {
+        let mut bytes = Vec::new();
+        io::copy(&mut flate2::read::GzDecoder::new(packed), &mut bytes).unwrap();
+        bytes
+    };
+    [
+        (
+            "var/lib/rpm/rpmdb.sqlite",
+            unpack(include_bytes!("../../testdata/rpm/rpmdb.sqlite.gz")),
+        ),
+        (
+            "var/lib/rpm/Packages",
+            unpack(include_bytes!("../../testdata/rpm/Packages.gz")),
+        ),
+        (
+            "usr/lib/sysimage/rpm/Packages.db",
+            unpack(include_bytes!("../../testdata/rpm/Packages.db.gz")),
+        ),
+    ]
+}
+
+#[test]
+fn rpm_databases_of_every_format_are_read() {
+    for (path, bytes) in rpm_databases() {
+        let found = listed(&[
+            ("etc/os-release", b"ID=rhel\nVERSION_ID=9.4\n"),
+            (
+                "usr/lib/python3.9/acme.egg-info",
+                b"Name: patched\nVersion: 1\n",
+            ),
+            (path, &bytes),
+        ]);
+        assert_eq!(found.len(), 30, "{path}");
+        assert_eq!(found[0], "acme 2:1.4-3.el9 of rhel-9.4", "{path}");
+    }
+}
+
+/// A panic would fail the bake of an image that is otherwise sound.
+#[test]
+fn no_changed_byte_makes_a_reader_panic() {
+    let jar = zip(&[("a-1.jar", &zip(&[("META-INF/MANIFEST.MF", b"A: b\n")]))]);
+    let mut go = b"\xff Go buildinf:\x08\x00".to_vec();
+    go.extend([64_u64, 72].into_iter().flat_map(u64::to_le_bytes));
+    let others = [("a.jar", jar), ("app", elf(&[(".go.buildinfo", &go)]))];
+    let mut state = 1_u64;
+    for (path, mut bytes) in rpm_databases().into_iter().chain(others) {
+        // Headers and pointers are at the start of pages.
+        let places: Vec<usize> = (0..bytes.len()).filter(|at| at % 4096 < 256).collect();
+        for _ in 0..400 {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            let at = places[(state >> 33) as usize % places.len()];
+            let before = std::mem::replace(&mut bytes[at], (state >> 24) as u8);
+            read(path, &bytes);
+            bytes[at] = before;
+        }
+        assert_eq!(
+            read(path, &bytes[..bytes.len() / 2]).is_some(),
+            path != "app",
+            "{path}"
+        );
+    }
+}

@@ -1,4 +1,4 @@
-"""Judges the documents in a folder: `judge.py bills|provenance|keys FOLDER`. Silent when all is well.
+"""Judges the documents in a folder: `judge.py bills|lay_out|compare|provenance|keys FOLDER`. Silent when all is well.
 
 Each check uses the reader of somebody else; nothing of what is judged is used to judge it.
 """
@@ -6,6 +6,9 @@ Each check uses the reader of somebody else; nothing of what is judged is used t
 import json
 import sys
 from pathlib import Path
+
+sys.dont_write_bytecode = True
+from applications import compare, lay_out
 
 
 def bills(folder):
@@ -96,4 +99,5 @@ def keys(folder):
     (folder / "ours.pub.pem").write_bytes(public(ours))
 
 
-{"bills": bills, "provenance": provenance, "keys": keys}[sys.argv[1]](Path(sys.argv[2]))
+JUDGES = {"bills": bills, "lay_out": lay_out, "compare": compare, "provenance": provenance, "keys": keys}
+JUDGES[sys.argv[1]](Path(sys.argv[2]))

@@ -33,6 +33,8 @@ impl PlacedContainers {
             disk.layers.extend_from_slice(&self.stable);
             disk.anchor = disk.layers.len();
             disk.layers.extend_from_slice(&self.changing);
+            let manifests = self.baked.values().flat_map(|container| &container.layers);
+            disk.manifests.extend(manifests);
         }
     }
 }

@@ -187,7 +187,8 @@ impl SandboxBackend<'_> {
         let steps = self.request.bake.steps.iter().zip(&self.finished[1..]);
         let mut copied = Vec::new();
         for (step, layer) in steps {
-            if !matches!(step.action, StepAction::Copy(_)) {
+            // A stage's result can have tens of thousands of files, and its packages describe it.
+            if !matches!(step.action, StepAction::Copy(_)) || !step.action.stages().is_empty() {
                 continue;
             }
             let record = manifest::get(&self.engine.store, layer.manifest);
