@@ -241,6 +241,7 @@ pub(super) fn start(
         steps: Vec::new(),
         reason: None,
         needs: FeatureSet::from_iter([Feature::Rescans]),
+        pins: Default::default(),
     };
     let record = ledger.versions.get_mut(version).expect("found above");
     record.rescan.as_mut().expect("found above").task = Some(id);
