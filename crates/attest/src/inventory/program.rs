@@ -187,7 +187,7 @@ fn mentioned_crates(data: &[u8]) -> Vec<FoundPackage> {
         let rest = &rest[..rest.len().min(CARGO_FOLDERS_BYTES)];
         let mut parts = rest.splitn(3, |byte| *byte == b'/');
         let folder = parts.nth(1)?;
-        parts.next().and(std::str::from_utf8(folder).ok())
+        parts.next().and_then(|_| std::str::from_utf8(folder).ok())
     });
     let found = folders
         .collect::<BTreeSet<&str>>()
