@@ -102,6 +102,12 @@ fn write_corpora(workspace: &CargoWorkspace, folder: &Path) -> Result<bool> {
         &workspace.root.join("crates/packer/testdata"),
         &folder.join("corpus/packer_template"),
     )?;
+    let corpus = folder.join("corpus/dockerfile");
+    fs::create_dir_all(&corpus)?;
+    for entry in fs::read_dir(workspace.root.join("crates/dockerfile/testdata"))? {
+        let entry = entry?;
+        fs::copy(entry.path(), corpus.join(entry.file_name()))?;
+    }
     // Use the farm's own dependency versions, not newer ones.
     fs::copy(workspace.root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
     // Reuse the build of `cargo xtask test`.

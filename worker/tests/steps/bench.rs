@@ -12,6 +12,7 @@ use base64::Engine as _;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::{RunId, Seq};
+use oast_model::pipeline::BakeSpec;
 use oast_model::task::{AttemptOutcome, NamedImage, WorkOrder};
 
 use crate::farm::{Farm, Running, baked, git, source_of};
@@ -46,6 +47,8 @@ pub struct Given {
 }
 
 pub struct Done {
+    /// The recipe that the source task reported, if it succeeded.
+    pub bake: Option<BakeSpec>,
     pub outcome: AttemptOutcome,
     pub log: String,
     /// Place, whether it was known, layer.
@@ -55,6 +58,11 @@ pub struct Done {
 
 impl Bench {
     pub async fn new(root: &Utf8Path) -> Result<Bench> {
+        Bench::with_config(root, "").await
+    }
+
+    /// A bench whose worker has further tables in its configuration.
+    pub async fn with_config(root: &Utf8Path, tables: &str) -> Result<Bench> {
         let pages = Pages::default();
         let port = serve(pages.clone())?;
         let mut farm = Farm::new(root).await?;
@@ -66,6 +74,7 @@ impl Bench {
             "[bake]\nlayer_cache = \"3GiB\"\nproxy_allow = [{}]\nauthorities = [\"{root}/company.crt\"]\n",
             hosts.join(", ")
         );
+        farm.more.push_str(tables);
         let authority = rcgen::generate_simple_self_signed(["company".to_owned()])?;
         let digits = base64::engine::general_purpose::STANDARD.encode(authority.cert.der());
         fs::write(
@@ -185,6 +194,7 @@ impl Bench {
             outcome @ AttemptOutcome::Succeeded(_) => source_of(outcome)?,
             outcome => {
                 return Ok(Done {
+                    bake: None,
                     outcome,
                     log: text.to_owned(),
                     steps: Vec::new(),
@@ -216,6 +226,7 @@ impl Bench {
         self.farm.leader.assign(&assignment).await?;
         let outcome = self.farm.leader.outcome(assignment.token).await?;
         Ok(Done {
+            bake: Some(source.pipeline.bake),
             outcome,
             log: self.farm.log(&assignment)?,
             steps: self.farm.steps(assignment.token),

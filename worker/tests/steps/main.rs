@@ -17,6 +17,7 @@ mod azure;
 mod bases;
 mod bench;
 mod conformance;
+mod dockerfiles;
 #[path = "../worker/farm.rs"]
 #[expect(dead_code, reason = "the worker's own test uses the rest")]
 mod farm;
@@ -118,6 +119,9 @@ async fn all() -> Result<()> {
         stages::a_moved_environment_and_a_foreign_module_are_warned_of,
         stages_for_vm::a_vm_gets_the_results_also_after_a_stage_was_resumed,
         stages::a_distribution_in_a_stage_has_apt_but_no_kernel_or_init,
+        dockerfiles::each_instruction_is_cached_until_its_inputs_change,
+        dockerfiles::scripts_secrets_and_downloads_work_and_failures_name_their_line,
+        dockerfiles::compared::files_and_configurations_equal_those_of_buildah,
         conformance::the_sandbox_backend_passes_the_bake_conformance_suite,
         bases::a_policy_is_in_every_pipeline_and_out_of_its_reach,
         tested::an_image_that_does_not_do_what_it_should_is_found_out,

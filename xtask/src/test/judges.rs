@@ -80,6 +80,14 @@ pub const OPENTOFU: ExternalChecker = ExternalChecker {
     variable: "OAST_OPENTOFU",
 };
 
+/// A buildah that knows heredocs, which Debian 12's does not.
+pub const BUILDAH: ExternalChecker = ExternalChecker {
+    requirements: "worker/tests/steps/dockerfiles/packages.txt",
+    installer: PackageInstaller::Conda,
+    folder: "buildah",
+    variable: "OAST_BUILDAH",
+};
+
 /// Tools that users run: a browser driver, `buf`, an editor's language server and a Kusto parser.
 pub const TOOLS: ExternalChecker = ExternalChecker {
     requirements: "tests/tests/tools/package.json",
@@ -105,6 +113,7 @@ pub fn checker(name: &str) -> Option<&'static ExternalChecker> {
         &AZURITE,
         &TERRAFORM,
         &OPENTOFU,
+        &BUILDAH,
         &TOOLS,
         &GRPC,
     ];

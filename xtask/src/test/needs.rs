@@ -174,6 +174,12 @@ pub const MUSL: SuiteRequirement = SuiteRequirement {
     why: "builds the stand-in for Alpine",
 };
 
+pub const NETAVARK: SuiteRequirement = SuiteRequirement {
+    what: "/usr/lib/podman/netavark",
+    package: "netavark",
+    why: "buildah does not start without it",
+};
+
 impl SuiteRequirement {
     fn present(&self) -> bool {
         match self.what.starts_with('/') {
@@ -211,6 +217,7 @@ pub const ALL: &[&SuiteRequirement] = &[
     &HTPASSWD,
     &BUSYBOX,
     &MUSL,
+    &NETAVARK,
     &POSTGRESQL,
     &MARIADB,
     &MARIADB_CLIENT,

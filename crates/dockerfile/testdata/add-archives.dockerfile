@@ -1,0 +1,3 @@
+FROM busybox
+ADD files.tar /plain
+ADD files.tar.gz /compressed/

@@ -1,0 +1,3 @@
+FROM busybox
+ADD a.txt dir /added/
+COPY files.tar /packed/

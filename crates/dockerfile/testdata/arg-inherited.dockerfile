@@ -1,0 +1,4 @@
+FROM busybox AS parent
+ARG LEVEL=3
+FROM parent
+RUN echo "${LEVEL-unset}" > /out

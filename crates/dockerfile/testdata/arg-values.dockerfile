@@ -1,0 +1,7 @@
+# with args GIVEN=outside
+FROM busybox
+ARG GIVEN=inside DEFAULT=kept
+ARG UNSET
+ARG DERIVED=$GIVEN-$DEFAULT
+RUN echo "$GIVEN $DEFAULT ${UNSET-unset} $DERIVED" > /out
+ENV STORED=$DERIVED

@@ -1,0 +1,4 @@
+FROM busybox
+CMD ["first"]
+CMD ["--port", "$PORT"]
+ENTRYPOINT exec server "$@"

@@ -1,0 +1,2 @@
+FROM busybox
+COPY --exclude=**/*.log --exclude=**/one.txt dir /out/

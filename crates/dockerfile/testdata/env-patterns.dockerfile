@@ -1,0 +1,3 @@
+FROM busybox
+ENV FILE=app.tar.gz
+ENV A=${FILE#*.} B=${FILE##*.} C=${FILE%.*} D=${FILE%%.*}

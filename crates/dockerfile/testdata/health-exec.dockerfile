@@ -1,0 +1,2 @@
+FROM busybox
+HEALTHCHECK CMD ["check", "--quick"]

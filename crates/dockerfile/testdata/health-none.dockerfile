@@ -1,0 +1,4 @@
+FROM busybox AS checked
+HEALTHCHECK CMD true
+FROM checked
+HEALTHCHECK NONE

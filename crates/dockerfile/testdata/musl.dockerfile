@@ -1,0 +1,3 @@
+FROM alpine
+RUN musl-hello > /greeting
+CMD ["musl-hello"]

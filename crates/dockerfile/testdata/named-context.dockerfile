@@ -1,0 +1,3 @@
+# with contexts web=pkg/web
+FROM busybox
+COPY --from=web . /web

@@ -1,0 +1,4 @@
+FROM busybox
+SHELL ["/bin/sh", "-u", "-c"]
+RUN echo "$-" | grep -o u > /options
+CMD serve now

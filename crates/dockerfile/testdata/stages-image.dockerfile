@@ -1,0 +1,2 @@
+FROM busybox
+COPY --from=alpine /usr/bin/musl-hello /borrowed/

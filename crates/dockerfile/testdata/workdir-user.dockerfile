@@ -1,0 +1,4 @@
+FROM accounts
+USER app
+WORKDIR /owned
+RUN touch file

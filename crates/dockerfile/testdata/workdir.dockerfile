@@ -1,0 +1,7 @@
+FROM busybox
+WORKDIR /srv
+WORKDIR app/sub
+ENV NEXT=other
+WORKDIR ../$NEXT
+RUN pwd > here
+WORKDIR /empty
