@@ -52,7 +52,7 @@ impl ApiService {
         let query = PackageQuery::parse(&asked.package);
         let query = query.map_err(|why| status::invalid("package", why))?;
         let view = self.farm.read().await?;
-        let (mut running, unseen) = self.instances_by_version(&view, caller);
+        let (mut running, unseen) = self.visible_instances(&view, caller);
         if !asked.version.is_empty() {
             let version = sharing::find_readable(&view, &asked.version, caller)?;
             let family = view.descendants(&version.version);
@@ -104,7 +104,7 @@ impl ApiService {
     }
 
     /// What the caller's fleets run or would start, and which of them are not observed.
-    fn instances_by_version(
+    fn visible_instances(
         &self,
         view: &Ledger,
         caller: &ApiCaller,
