@@ -20,6 +20,10 @@ use serde::de::{Deserializer, Error as _};
 
 use crate::address::{MemberAddress, MemberAddresses};
 
+mod registry;
+
+pub use registry::RegistryConfig;
+
 /// All task kinds.
 pub const CAPABILITIES: [&str; KINDS] = WorkKind::CAPABILITIES;
 /// Maximum concurrent tasks; more would only wait for each other.
@@ -173,6 +177,10 @@ pub struct BakeConfig {
     pub allow_host_network: bool,
     /// Size limit of the package cache. Default 4GiB.
     pub package_cache: ByteSize,
+    /// Mirrors and logins for container registries.
+    pub registries: Vec<RegistryConfig>,
+    /// Size limit for the downloaded layers of registry images. Default 4GiB.
+    pub registry_cache: ByteSize,
     /// Size limit for unpacked layers and disks. Least recently used entries are evicted first,
     /// never those in use. A running bake temporarily needs extra space. Default 20GiB, at least
     /// 1GiB.
@@ -214,6 +222,8 @@ impl Default for BakeConfig {
             authorities: Vec::new(),
             allow_host_network: false,
             package_cache: ByteSize::from_bytes(4 << 30),
+            registries: Vec::new(),
+            registry_cache: ByteSize::from_bytes(4 << 30),
             layer_cache: ByteSize::from_bytes(20 << 30),
             keep_free: ByteSize::from_bytes(2 << 30),
             step_caches: ByteSize::from_bytes(4 << 30),
@@ -433,6 +443,7 @@ impl Validate for WorkerConfig {
                 ),
             );
         }
+        registry::validate(&self.bake.registries, self.azure.is_some(), problems);
         self.limits.validate(problems);
     }
 }

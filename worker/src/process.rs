@@ -265,6 +265,8 @@ async fn run_worker(
     let (most, free) = (config.bake.layer_cache, config.bake.keep_free);
     let lru = LruCache::new(most.bytes(), free.bytes(), &metrics);
     let base_folder = folder(&config, "base")?;
+    let blob_folder = folder(&config, "blobs")?;
+    oast_registry::BlobCache::remove_drafts(&blob_folder);
     cache::open_folder(&base_folder.join("tools"))?;
     let layers = Arc::new(LayerCache::open(
         config.folder("layers"),
@@ -378,6 +380,7 @@ async fn run_worker(
         config: config.bake.clone(),
         base_folder,
         download_folder: folder(&config, "downloads")?,
+        blob_folder,
         work_folder: work_folder.clone(),
         store: store.clone(),
         layers: layers.clone(),

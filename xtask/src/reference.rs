@@ -31,6 +31,11 @@ const WORKER: &[ConfigTable] = &[
     ("[tls]", "worker/src/config.rs", "WorkerTlsConfig"),
     ("[bake]", "worker/src/config.rs", "BakeConfig"),
     ("[[bake.mirrors]]", "worker/src/config.rs", "MirrorConfig"),
+    (
+        "[[bake.registries]]",
+        "worker/src/config/registry.rs",
+        "RegistryConfig",
+    ),
     ("[source]", "worker/src/config.rs", "SourceConfig"),
     ("[local_cloud]", "worker/src/config.rs", "LocalCloudAccess"),
     (

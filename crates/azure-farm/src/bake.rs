@@ -17,17 +17,19 @@ use std::time::Duration;
 use async_trait::async_trait;
 use camino::Utf8Path;
 use oast_azure::blob::BlobAccess;
-use oast_azure::{AzureClient, GroupScope};
+use oast_azure::{AzureClient, GroupScope, registry};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::chain;
 use oast_model::azure::AzureBakeOptions;
 use oast_model::bake::BakedImage;
 use oast_model::pipeline::{AzureImage, AzureImageId};
+use oast_registry::RegistryCredentials;
 use oast_worker::bake::cloud::CloudBaker;
 use oast_worker::bake::{ActiveBake, BakeContext, BakeRequest, driver};
 use oast_worker::runner::{AttemptError, TaskAttempt};
 use tracing::warn;
+use url::Url;
 
 use crate::cleanup::CleanupLog;
 use crate::definition;
@@ -184,6 +186,18 @@ impl CloudBaker for AzureBaker {
             return Err(AttemptError::failed(problem));
         }
         bakes.check_resources(request, &disk, &[]).await.map(drop)
+    }
+
+    async fn registry_login(&self, origin: &Url) -> Result<RegistryCredentials, AttemptError> {
+        let token = registry::refresh_token(&self.ask.0, &self.storage, origin).await;
+        let password = token.map_err(|problem| {
+            let host = origin.authority();
+            AttemptError::errored(format!(
+                "cannot log in to {host} with the worker's identity: {problem}; the identity needs the role AcrPull on that registry"
+            ))
+        })?;
+        let user = registry::TOKEN_USER.to_owned();
+        Ok(RegistryCredentials { user, password })
     }
 
     async fn disk(

@@ -116,8 +116,7 @@ impl BaseImport<'_> {
             let path = path.to_owned();
             move |err| ImportError::Io { doing, path, err }
         };
-        std::fs::create_dir(root).map_err(io("make", root))?;
-        let tree = RootTree::open(root, self.host_base).map_err(io("open", root))?;
+        let tree = create_root(root, self.host_base)?;
         let mut unpacker = TarUnpacker::new(&tree, self.limits, self.cancel);
         let mut kept = None;
         match self.format {
@@ -150,6 +149,44 @@ impl BaseImport<'_> {
             disk: kept,
         })
     }
+}
+
+/// A layer of a container image.
+#[derive(Debug)]
+pub struct ContainerLayer {
+    /// A tar archive, plain or compressed.
+    pub blob: File,
+    /// The digest of the uncompressed archive, as `sha256:...`.
+    pub content: String,
+}
+
+/// Unpacks layers, the lowest first, into a root that must not exist. Returns one line for each
+/// skipped item.
+///
+/// # Errors
+/// See [`ImportError`].
+pub fn unpack_container(
+    layers: Vec<ContainerLayer>,
+    root: &Utf8Path,
+    host_base: u32,
+    cancel: &CancellationToken,
+) -> Result<Vec<String>, ImportError> {
+    let tree = create_root(root, host_base)?;
+    let mut unpacker = TarUnpacker::new(&tree, TarLimits::default(), cancel);
+    for layer in layers {
+        let digits = layer.content.trim_start_matches("sha256:");
+        layout::unpack_blob(layer.blob, digits, &mut unpacker)?;
+    }
+    Ok(unpacker.finish()?)
+}
+
+fn create_root(root: &Utf8Path, host_base: u32) -> Result<RootTree, ImportError> {
+    let tree = std::fs::create_dir(root).and_then(|()| RootTree::open(root, host_base));
+    tree.map_err(|err| ImportError::Io {
+        doing: "make",
+        path: root.to_owned(),
+        err,
+    })
 }
 
 /// Returns a reader that decompresses the file if it is compressed.

@@ -39,6 +39,16 @@ impl BlobCache {
         }
     }
 
+    /// Deletes the partial downloads of a killed process. No pull may be running.
+    pub fn remove_drafts(folder: &Utf8Path) {
+        for entry in folder.read_dir_utf8().into_iter().flatten().flatten() {
+            if entry.file_name().starts_with('.') {
+                // One that stays only takes space.
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+    }
+
     pub(crate) fn slot(&self, scope: &str, digest: &str) -> Result<BlobSlot, RegistryError> {
         let scope = digest::of(scope.as_bytes());
         let scope = &digest::digits(&scope)?[..SCOPE_DIGITS];

@@ -15,6 +15,7 @@ use crate::http::{Answer, Reply, Request};
 use crate::identity::Identity;
 use crate::operations::{Status, Verb};
 use crate::problem::Problem;
+use crate::registry::Registry;
 use crate::time::Moment;
 use crate::vault::Vault;
 use crate::world::{Due, Logged, World};
@@ -119,6 +120,11 @@ impl World {
     }
 
     fn route(&mut self, request: &Request) -> Reply {
+        if Registry::serves(&request.path) {
+            return self
+                .registry
+                .answer(request, &self.identity, self.now, &mut self.dice);
+        }
         if Identity::serves(&request.path) {
             return self.identity.answer(request, self.now, &mut self.dice);
         }

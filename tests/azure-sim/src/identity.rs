@@ -368,6 +368,13 @@ impl Identity {
         Err(vault::challenge(why, TENANT))
     }
 
+    /// The principal of a token, if that is valid for `audience`.
+    #[must_use]
+    pub fn holder(&self, token: &str, audience: &str, now: Moment) -> Option<Principal> {
+        let token = self.tokens.get(token)?;
+        (token.audience == audience && now < token.expires).then(|| token.principal.clone())
+    }
+
     /// The actions that a caller may not do.
     #[must_use]
     pub fn denied(&self, who: &Principal) -> Vec<&str> {

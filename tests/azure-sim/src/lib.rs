@@ -44,6 +44,7 @@ pub mod metadata;
 pub mod operations;
 pub mod problem;
 pub mod recorded;
+pub mod registry;
 pub mod rejections;
 pub mod resources;
 pub mod sample_disk;

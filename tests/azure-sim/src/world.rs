@@ -15,6 +15,7 @@ use crate::http::{Content, Reply, Request};
 use crate::identity::Identity;
 use crate::operations::Operations;
 use crate::problem::Problem;
+use crate::registry::Registry;
 use crate::state::{Addresses, Capacity, Guests, Tick};
 use crate::store::Store;
 use crate::throttle::Throttle;
@@ -137,6 +138,8 @@ pub struct World {
     pub deployments: crate::recorded::DeploymentRecords,
     /// Secrets.
     pub vault: Vault,
+    /// The container registry.
+    pub registry: Registry,
     /// Private addresses.
     pub addresses: Addresses,
     /// The results of scripts in VMs.
@@ -178,6 +181,7 @@ impl World {
             answers: crate::analytics::Answers::default(),
             deployments: Default::default(),
             vault: Vault::default(),
+            registry: Registry::default(),
             addresses: Addresses::default(),
             guests: Guests::default(),
             capacity: Capacity::default(),

@@ -4,6 +4,8 @@ use camino::Utf8Path;
 use oast_model::azure::AzureBakeOptions;
 use oast_model::bake::BakedImage;
 use oast_model::pipeline::AzureImage;
+use oast_registry::RegistryCredentials;
+use url::Url;
 
 use super::{BakeContext, BakeRequest};
 use crate::runner::{AttemptError, TaskAttempt};
@@ -21,6 +23,9 @@ pub trait CloudBaker: std::fmt::Debug + Send + Sync + 'static {
 
     /// Checks that the cloud will accept the image of a `disk` bake, before its first step.
     async fn check(&self, request: &BakeRequest) -> Result<(), AttemptError>;
+
+    /// Logs in to one of the cloud's container registries with the worker's identity.
+    async fn registry_login(&self, origin: &Url) -> Result<RegistryCredentials, AttemptError>;
 
     /// Downloads the disk of a cloud image to a new file, as raw or fixed VHD. No VM is started.
     async fn disk(

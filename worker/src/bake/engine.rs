@@ -50,6 +50,7 @@ mod origin;
 mod packages;
 mod portability;
 mod progress;
+mod registry;
 mod scratch;
 mod stages;
 mod unsolved;
@@ -72,6 +73,8 @@ pub struct DiskEngine {
     pub base_folder: Utf8PathBuf,
     /// Holds fetched files.
     pub download_folder: Utf8PathBuf,
+    /// Holds the blobs of registry images.
+    pub blob_folder: Utf8PathBuf,
     /// Holds a folder per attempt.
     pub work_folder: Utf8PathBuf,
     /// Durable storage for layers and disks.

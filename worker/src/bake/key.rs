@@ -117,6 +117,14 @@ pub fn base(scope: KeyScope<'_>, bake: &BakeSpec, keyring: Option<Digest>, index
     digest(scope, None, &step, &BTreeMap::new(), &inputs, index, &trust)
 }
 
+/// The key of a registry image, by its repository and digest. The image may be private, so the key
+/// is the team's.
+pub fn registry(scope: KeyScope<'_>, image: &str) -> Digest {
+    let step = json!({ "base": "registry", "image": image });
+    let trust = format!("team {}", scope.team);
+    digest(scope, None, &step, &BTreeMap::new(), &[], "", &trust)
+}
+
 /// The key of the empty base.
 pub fn scratch(scope: KeyScope<'_>) -> Digest {
     let step = json!({ "base": "scratch" });

@@ -118,6 +118,7 @@ pub fn disk_engine(root: &Utf8Path) -> Result<DiskEngine> {
         config: BakeConfig::default(),
         base_folder: folder("base")?,
         download_folder: folder("downloads")?,
+        blob_folder: folder("blobs")?,
         work_folder: folder("work")?,
         layers: Arc::new(layers),
         disks: Arc::new(DiskCache::open(root.join("disks"), store.clone(), lru)?),

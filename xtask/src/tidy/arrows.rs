@@ -111,6 +111,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-azure-farm",
         &[
+            "oast-registry",
+            // A test pulls from the simulated registry.
+            "oast-http",
             "oast-sandbox",
             "oast-outbox",
             "oast-disk",

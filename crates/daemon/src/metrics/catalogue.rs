@@ -234,6 +234,8 @@ catalogue! {
         "Duration of a bake step that was not cached.";
     StepsTotal = Counter, "oast_bake_steps_total", ["result"],
         "Bake steps by result (executed, cached, failed).";
+    RegistryBytesTotal = Counter, "oast_registry_layer_bytes_total", ["source"],
+        "Bytes of container image layers that bakes used, by source (registry, cache).";
     CacheBytes = Gauge, "oast_worker_cache_bytes", ["kind"],
         "Bytes of unpacked layers and of disks that this worker keeps.";
     CacheEvicted = Counter, "oast_worker_cache_evicted_total", ["kind"],

@@ -159,7 +159,16 @@ pub(super) fn unpack(layer: &OciLayer, unpacker: &mut TarUnpacker<'_>) -> Result
         err,
     };
     let file = File::open(&layer.file).map_err(store)?;
-    let stream = decompressing_reader(file).map_err(LayoutError::Read)?;
+    unpack_blob(file, &layer.content, unpacker)
+}
+
+/// Like [`unpack`], for an open blob whose content has these SHA-256 digits.
+pub(super) fn unpack_blob(
+    blob: File,
+    content: &str,
+    unpacker: &mut TarUnpacker<'_>,
+) -> Result<(), ImportError> {
+    let stream = decompressing_reader(blob).map_err(LayoutError::Read)?;
     let mut hashed = HashingReader {
         stream,
         hasher: Sha256::new(),
@@ -168,9 +177,9 @@ pub(super) fn unpack(layer: &OciLayer, unpacker: &mut TarUnpacker<'_>) -> Result
     // Data after the archive's end marker is also hashed.
     io::copy(&mut hashed, &mut io::sink()).map_err(LayoutError::Read)?;
     let found = hex(&hashed.hasher.finalize());
-    if found != layer.content {
+    if found != content {
         let why = format!("has the content sha256:{found}");
-        let name = format!("layer sha256:{}", layer.content);
+        let name = format!("layer sha256:{content}");
         return Err(LayoutError::Part { name, why }.into());
     }
     Ok(())

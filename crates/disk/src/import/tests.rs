@@ -468,3 +468,29 @@ fn a_saved_image_is_taken_too() {
     place.import(FileFormat::Oci, &bytes).unwrap();
     assert_eq!(place.read("etc/x"), "saved");
 }
+
+#[test]
+fn a_replaced_directory_leaves_its_mode_to_nothing() {
+    let place = Place::new();
+    let outside = place.path("outside");
+    let mode = |path: &Utf8Path| fs::metadata(path).unwrap().mode() & 0o7777;
+    let before = mode(&outside);
+    let open = |name: &str| Raw {
+        mode: 0o777,
+        ..folder(name)
+    };
+    let entries = [
+        folder("etc"),
+        open("etc/linked"),
+        open("etc/aliased"),
+        open("etc/file"),
+        open("etc/file/inner"),
+        other("alias", EntryType::Symlink, "etc"),
+        other("etc/linked", EntryType::Symlink, outside.as_str()),
+        other("alias/aliased", EntryType::Symlink, outside.as_str()),
+        file("etc/file", "text"),
+    ];
+    place.rootfs(&entries).unwrap();
+    assert_eq!(mode(&outside), before);
+    assert_eq!(mode(&place.path("root/etc/file")), 0o644);
+}

@@ -189,15 +189,13 @@ impl<'a> TarUnpacker<'a> {
     /// Applies directory attributes, deepest first. Returns the skipped entries.
     pub fn finish(mut self) -> Result<Vec<String>, TarUnpackError> {
         for (path, attributes) in self.folders.iter().rev() {
-            // A later layer may have replaced the directory.
-            match self.tree.set_folder_attributes(path, *attributes) {
-                Err(err) if err.kind() == io::ErrorKind::NotFound => {}
-                dressed => dressed.map_err(|err| write_error(path, err))?,
+            if self.is_still_folder(path) {
+                let applied = self.tree.set_folder_attributes(path, *attributes);
+                applied.map_err(|err| write_error(path, err))?;
             }
         }
         for (path, acls) in std::mem::take(&mut self.folder_acls) {
-            // A later layer may have replaced the directory.
-            if acls.is_empty() || !self.tree.is_folder(&path) {
+            if acls.is_empty() || !self.is_still_folder(&path) {
                 continue;
             }
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -209,6 +207,28 @@ impl<'a> TarUnpacker<'a> {
             self.set_acls(folder.as_fd(), &acls, &path)?;
         }
         Ok(self.left_out)
+    }
+
+    /// Whether no later entry has replaced a directory. Setting the mode of a link would follow it,
+    /// even out of the root.
+    fn is_still_folder(&self, path: &[u8]) -> bool {
+        let (folder, name) = split(path);
+        let is_folder =
+            |stat: rustix::fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
+        path.is_empty()
+            || self.tree.folder(folder).is_ok_and(|parent| {
+                rustix::fs::statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(is_folder)
+            })
+    }
+
+    /// Drops the attributes of a removed directory and of those in it.
+    fn forget_folders(&mut self, path: &[u8]) {
+        let inside = [path, b"/"].concat()..[path, b"0"].concat();
+        let inside = self.folders.range(inside).map(|(inner, _)| inner.clone());
+        for gone in inside.chain([path.to_vec()]).collect::<Vec<_>>() {
+            self.folders.remove(&gone);
+            self.folder_acls.remove(&gone);
+        }
     }
 
     /// Sets an entry's ACLs. One that cannot be read is reported as left out.
@@ -257,6 +277,8 @@ impl<'a> TarUnpacker<'a> {
         if let Ok(parent) = self.tree.folder(folder) {
             remove(parent.as_fd(), gone.as_bytes())
                 .map_err(|err| write_error(path.as_bytes(), err))?;
+            let parents = &path[..path.len() - name.len()];
+            self.forget_folders(format!("{parents}{gone}").as_bytes());
         }
         Ok(true)
     }
@@ -279,6 +301,7 @@ impl<'a> TarUnpacker<'a> {
             } else if !ours {
                 let parent = self.tree.folder(folder).map_err(failed)?;
                 remove(parent.as_fd(), name.as_bytes()).map_err(failed)?;
+                self.forget_folders(&inner);
             }
         }
         Ok(())
@@ -328,6 +351,7 @@ impl<'a> TarUnpacker<'a> {
         }
         if there.is_ok() {
             remove(parent.as_fd(), name).map_err(failed)?;
+            self.forget_folders(at);
         }
         match kind {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {

@@ -107,6 +107,7 @@ impl SandboxBackend<'_> {
         match &self.request.bake.from {
             BaseImage::Distribution { .. } => self.distribution_key().await,
             BaseImage::Scratch => Ok(key::scratch(self.bake.key_scope())),
+            BaseImage::Registry(image) => self.registry_key(image),
             BaseImage::Image { .. } | BaseImage::Stage(_) => {
                 let top = self.parents.last();
                 let top =
@@ -191,6 +192,10 @@ impl SandboxBackend<'_> {
             BaseImage::Azure(azure) => {
                 BTreeMap::from([("image".to_owned(), azure.image.to_string())])
             }
+            BaseImage::Registry(image) => {
+                let name = self.request.registry.get(image)?.exact_name();
+                BTreeMap::from([("image".to_owned(), name)])
+            }
             _ => BTreeMap::new(),
         })
     }
@@ -224,6 +229,7 @@ impl SandboxBackend<'_> {
                     disk: None,
                 });
             }
+            BaseImage::Registry(image) => return self.make_registry_base(image, context).await,
             BaseImage::Template => return Err(unresolved_template_error()),
             BaseImage::File(file) => (
                 self.fetch_base_file(&label, &file.place).await?,

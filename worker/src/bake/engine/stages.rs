@@ -49,6 +49,8 @@ impl DiskEngine {
     ) -> Result<(), AttemptError> {
         check_order(&request.bake)?;
         let mut bake = request.bake.clone();
+        let access = self.registry_access(attempt, &request.bake);
+        request.registry.resolve(&access, &request.bake).await?;
         if request.done.is_empty() {
             let number = u16::try_from(bake.own_chain().first).unwrap_or(u16::MAX);
             self.look_up(attempt, number, &mut bake.from).await?;

@@ -337,6 +337,7 @@ fn disk_engine(
         config: BakeConfig::default(),
         base_folder: folder("base"),
         download_folder: folder("downloads"),
+        blob_folder: folder("blobs"),
         work_folder: folder("work"),
         store,
         layers: layers.clone(),
