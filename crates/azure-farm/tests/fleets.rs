@@ -51,6 +51,7 @@ use tokio_util::sync::CancellationToken;
 mod fleets {
     mod adoption;
     mod doctor;
+    mod registry;
     pub mod template;
     mod template_deployment;
     mod template_scripts;

@@ -196,7 +196,8 @@ impl ManifestDocument {
             if blob.media_type.ends_with("+encrypted") {
                 return Err(RegistryError::invalid("its layers are encrypted"));
             }
-            digest::digits(&blob.digest).and(digest::digits(content))?;
+            digest::digits(&blob.digest)?;
+            digest::digits(content)?;
             layers.push(RemoteLayer {
                 digest: blob.digest.clone(),
                 size: blob.size,

@@ -13,6 +13,7 @@
 //!   |- throttle, faults, identity, access
 //!   |- store, state      existing resources
 //!   |- blob, logs, vault disk upload, log ingestion, secrets
+//!   |- registry          container images
 //!   `- contract          validates every response against the published types and statuses
 //! ```
 //!

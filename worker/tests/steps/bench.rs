@@ -12,7 +12,7 @@ use base64::Engine as _;
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_model::bake::{BakedImage, CachedLayer, TrustScope};
 use oast_model::ids::{RunId, Seq};
-use oast_model::pipeline::BakeSpec;
+use oast_model::pipeline::{BakeSpec, ImagePins};
 use oast_model::task::{AttemptOutcome, NamedImage, WorkOrder};
 
 use crate::farm::{Farm, Running, baked, git, source_of};
@@ -44,6 +44,8 @@ pub struct Given {
     pub no_cache: bool,
     /// The number of the run, if the test needs several.
     pub run: Option<u64>,
+    /// The digests that an earlier attempt resolved.
+    pub pins: ImagePins,
 }
 
 pub struct Done {
@@ -216,12 +218,14 @@ impl Bench {
             trust,
             images,
             no_cache,
+            pins,
             ..
         } = &mut assignment.work
         {
             *trust = given.trust.unwrap_or(TrustScope::Protected);
             *images = given.images;
             *no_cache = given.no_cache;
+            *pins = given.pins;
         }
         self.farm.leader.assign(&assignment).await?;
         let outcome = self.farm.leader.outcome(assignment.token).await?;

@@ -26,6 +26,7 @@ mod installer;
 #[expect(dead_code, reason = "other tests use the rest")]
 mod leader;
 mod leaks;
+mod registries;
 mod roots;
 mod settings;
 mod shared;
@@ -119,6 +120,9 @@ async fn all() -> Result<()> {
         stages::a_moved_environment_and_a_foreign_module_are_warned_of,
         stages_for_vm::a_vm_gets_the_results_also_after_a_stage_was_resumed,
         stages::a_distribution_in_a_stage_has_apt_but_no_kernel_or_init,
+        registries::a_tag_is_resolved_for_each_run_and_its_settings_are_inherited,
+        registries::logins_come_from_a_secret_or_the_worker_and_never_from_the_cache,
+        registries::a_failed_pull_names_its_line_and_the_fix,
         dockerfiles::each_instruction_is_cached_until_its_inputs_change,
         dockerfiles::scripts_secrets_and_downloads_work_and_failures_name_their_line,
         dockerfiles::compared::files_and_configurations_equal_those_of_buildah,

@@ -9,10 +9,12 @@ use oast_artifacts::{FileSource, SourceFile};
 use oast_model::azure::AzureBakeOptions;
 use oast_model::bake::{BakedImage, TrustScope};
 use oast_model::pipeline::{self, AzureImage};
+use oast_registry::RegistryCredentials;
 use oast_worker::bake::cloud::CloudBaker;
 use oast_worker::bake::conformance::BakeHarness;
 use oast_worker::bake::{BakeContext, BakeRequest, BakeStages};
 use oast_worker::runner::{AttemptError, TaskAttempt};
+use url::Url;
 
 use crate::bench::Bench;
 use crate::conformance::disk_engine;
@@ -60,6 +62,10 @@ impl CloudBaker for ListingCloud {
 
     async fn check(&self, _: &BakeRequest) -> Result<(), AttemptError> {
         Ok(())
+    }
+
+    async fn registry_login(&self, _: &Url) -> Result<RegistryCredentials, AttemptError> {
+        Err(AttemptError::errored("this cloud has no registries"))
     }
 
     async fn disk(

@@ -42,6 +42,7 @@ mod other_farms;
 mod preflight;
 mod provisioning;
 mod readiness;
+mod registry;
 mod rejections;
 mod released_keys;
 mod set_changes;

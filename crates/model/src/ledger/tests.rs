@@ -42,6 +42,7 @@ mod default_branch;
 mod expiry;
 mod fast_copies;
 mod hooks;
+mod image_pins;
 mod lifecycle;
 mod outdated;
 mod ownership;

@@ -50,7 +50,8 @@ impl TestImage {
         }
     }
 
-    pub(super) fn of_archive(archive: PathBuf) -> TestImage {
+    /// An image whose lowest layer is a plain tar archive, given by its absolute path.
+    pub fn of_archive(archive: PathBuf) -> TestImage {
         TestImage {
             archive: Some(archive),
             ..TestImage::empty()

@@ -127,6 +127,24 @@ mod tests {
     }
 
     #[test]
+    fn a_rate_limit_suggests_a_login_only_to_those_without_one() {
+        let error = RegistryError::RateLimited {
+            response: String::new(),
+        };
+        let image = "node:22".parse().unwrap();
+        let anonymous = advice(&error, &image, &LoginSource::Anonymous);
+        assert!(
+            anonymous.contains(r#"{ "docker.io": { secret: NAME } }"#),
+            "{anonymous}"
+        );
+        let known = advice(&error, &image, &LoginSource::Worker);
+        assert!(
+            known.contains("mirror") && !known.contains("secret"),
+            "{known}"
+        );
+    }
+
+    #[test]
     fn only_the_operator_turns_tls_off() {
         assert_eq!(
             urls("localhost:5000/web", None),
