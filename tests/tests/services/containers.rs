@@ -146,6 +146,16 @@ async fn play(farm: &Farm, listen: SocketAddr, reports: &TcpListener) -> Result<
         ("index.html", "first"),
     ])?;
     expect(&log, &["all 2 checks passed"])?;
+    let pinned = log.split_once("docker.io/library/alpine:3 is sha256:");
+    let digest = pinned.and_then(|(_, rest)| rest.get(..64));
+    let signed = cli.good(&["image", "verify", "site", "--no-disk", "-o", "json"])?;
+    expect(
+        &signed,
+        &[
+            "oci://docker.io/library/alpine:3",
+            digest.unwrap_or("no digest in the log"),
+        ],
+    )?;
     // The fleet has no `serve`.
     let facts = "1234:1235 /home/clerk /srv/site entered hello it's 100% web under-the-mat\n";
     let answer = http::get(&listen, "/facts.txt")?;

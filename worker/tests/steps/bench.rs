@@ -79,9 +79,11 @@ impl Bench {
         farm.more.push_str(tables);
         let authority = rcgen::generate_simple_self_signed(["company".to_owned()])?;
         let digits = base64::engine::general_purpose::STANDARD.encode(authority.cert.der());
+        // A scenario may have put a certificate of its own there.
+        let own = fs::read_to_string(root.join("company.crt")).unwrap_or_default();
         fs::write(
             root.join("company.crt"),
-            format!("-----BEGIN CERTIFICATE-----\n{digits}\n-----END CERTIFICATE-----\n"),
+            format!("{own}-----BEGIN CERTIFICATE-----\n{digits}\n-----END CERTIFICATE-----\n"),
         )?;
         farm.source = format!("policy_file = \"{root}/policies.yaml\"\n");
         fs::write(root.join("policies.yaml"), NO_STEPS)?;

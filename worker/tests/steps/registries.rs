@@ -19,7 +19,7 @@ const LOGIN: &str = "ada:a-long-password";
 /// A worker of its own in the directory `name`, with these entries of `bake.registries`.
 async fn start(shared: &Bench, name: &str, entries: &[String]) -> Result<Bench> {
     let root = shared.farm.root.join(name);
-    fs::create_dir(&root)?;
+    fs::create_dir_all(&root)?;
     fs::set_permissions(&root, fs::Permissions::from_mode(0o711))?;
     let tables = entries
         .iter()
@@ -71,8 +71,11 @@ fn versioned(version: &str) -> TestImage {
 pub async fn a_tag_is_resolved_for_each_run_and_its_settings_are_inherited(
     shared: &Bench,
 ) -> Result<()> {
-    let registry = TestRegistry::start();
-    let bench = start(shared, "tags", &[mirror("docker.io", &registry)]).await?;
+    let root = shared.farm.root.join("tags");
+    fs::create_dir(&root)?;
+    let registry = TestRegistry::with_tls(root.join("company.crt").as_std_path());
+    let entry = mirror("docker.io", &registry).replace("http://", "https://");
+    let bench = start(shared, "tags", &[entry]).await?;
     let other = TestImage::empty()
         .architecture("s390x")
         .file("/other", 0o644, "");

@@ -1,7 +1,7 @@
 //! Runs Debian's docker-registry on loopback, and pushes to it with skopeo.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -12,7 +12,10 @@ use tempfile::TempDir;
 use super::token_service::TokenService;
 use super::{TestImage, run};
 
-/// A registry that speaks plain HTTP. Dropping it ends the process and deletes its images.
+const TLS_KEY: &str = "server.key";
+const TLS_CERTIFICATE: &str = "server.pem";
+
+/// A registry on loopback. Dropping it ends the process and deletes its images.
 #[derive(Debug)]
 pub struct TestRegistry {
     host: String,
@@ -36,6 +39,26 @@ impl TestRegistry {
     /// A registry without authentication.
     pub fn start() -> TestRegistry {
         TestRegistry::launch(temporary_folder(), None, None)
+    }
+
+    /// A registry without authentication that speaks HTTPS. Its self-signed certificate is written
+    /// to `certificate`.
+    pub fn with_tls(certificate: &Path) -> TestRegistry {
+        let folder = temporary_folder();
+        let mut request = Command::new("openssl");
+        request.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes"]);
+        request.args([
+            "-subj",
+            "/CN=registry",
+            "-addext",
+            "subjectAltName=IP:127.0.0.1",
+        ]);
+        request.args(["-addext", "basicConstraints=critical,CA:FALSE"]);
+        let pem = run(request.arg("-keyout").arg(folder.path().join(TLS_KEY)), &[]);
+        for path in [certificate, &folder.path().join(TLS_CERTIFICATE)] {
+            fs::write(path, &pem).expect("a writable folder");
+        }
+        TestRegistry::launch(folder, None, None)
     }
 
     /// A registry with basic authentication.
@@ -64,6 +87,10 @@ impl TestRegistry {
             "storage": { "filesystem": { "rootdirectory": folder.path().join("data") } },
             "http": { "addr": "127.0.0.1:0", "secret": "test" },
         });
+        let [key, certificate] = [TLS_KEY, TLS_CERTIFICATE].map(|name| folder.path().join(name));
+        if key.exists() {
+            config["http"]["tls"] = json!({ "key": key, "certificate": certificate });
+        }
         if let Some(auth) = auth {
             config["auth"] = auth;
         }
@@ -83,7 +110,7 @@ impl TestRegistry {
         let host = (0..6000).find_map(|_| {
             std::thread::park_timeout(Duration::from_millis(10));
             let log = registry.log();
-            let (host, _) = log.split_once("listening on ")?.1.split_once('"')?;
+            let (host, _) = log.split_once("listening on ")?.1.split_once(['"', ','])?;
             Some(host.to_owned())
         });
         registry.host = host.unwrap_or_else(|| panic!("no registry: {}", registry.log()));
@@ -95,7 +122,7 @@ impl TestRegistry {
         self.host.clone()
     }
 
-    /// `http://127.0.0.1:PORT`.
+    /// `http://127.0.0.1:PORT`, for a registry without TLS.
     pub fn url(&self) -> String {
         format!("http://{}", self.host)
     }

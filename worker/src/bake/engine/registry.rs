@@ -25,6 +25,7 @@ impl DiskEngine {
             config: &self.config,
             blob_folder: &self.blob_folder,
             proxy: &self.step_context.proxy,
+            authorities: &self.step_context.authorities,
             cloud: self.cloud.as_deref(),
             tasks: &self.tasks,
         }

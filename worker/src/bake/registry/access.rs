@@ -11,7 +11,7 @@ use camino::Utf8Path;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::chain;
-use oast_http::{BlockingHttpClient, HttpOptions, ProxyServer, ProxySettings};
+use oast_http::{BlockingHttpClient, HttpOptions, ProxyServer, ProxySettings, TrustStore};
 use oast_model::pipeline::{BakeSpec, ImageReference, RegistryImage, RegistryLogin};
 use oast_registry::{
     BlobCache, PulledLayer, RegistryCredentials, RegistryError, RemoteImage, RemoteRepository,
@@ -23,6 +23,7 @@ use tracing::warn;
 use super::route::{self, LoginSource, RegistryRoute};
 use super::{ResolvedImage, describe};
 use crate::bake::cloud::CloudBaker;
+use crate::bake::steps::authorities::StepAuthorities;
 use crate::config::{BakeConfig, RegistryConfig};
 use crate::runner::{AttemptError, TaskAttempt};
 
@@ -38,6 +39,7 @@ pub(crate) struct RegistryAccess<'a> {
     pub config: &'a BakeConfig,
     pub blob_folder: &'a Utf8Path,
     pub proxy: &'a EgressProxy,
+    pub authorities: &'a StepAuthorities,
     pub cloud: Option<&'a dyn CloudBaker>,
     pub tasks: &'a TaskRegistry,
 }
@@ -115,8 +117,12 @@ impl RegistryAccess<'_> {
         let (egress, proxy) = self.open_filter(target).map_err(|err| {
             AttemptError::errored(format!("open the proxy for registries: {err}"))
         })?;
+        let trust = TrustStore::default().with_authorities(self.authorities.to_pem().as_bytes());
+        let trust = trust
+            .map_err(|err| AttemptError::errored(format!("bake.authorities: {}", chain(&err))))?;
         let options = HttpOptions {
             proxies: ProxySettings::always(proxy),
+            trust,
             connect_timeout: CONNECT_TIMEOUT,
             follow_redirects: true,
             retry_after_budget: RATE_LIMIT_WAIT,

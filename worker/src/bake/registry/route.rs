@@ -98,7 +98,7 @@ pub(super) fn advice(
             "use an image for that platform, or change `bake.arch`".to_owned()
         }
         (RegistryError::Http(HttpError::Connect { .. }), _) => {
-            "check the host; the operator can set a mirror or plain_http for it in [[bake.registries]]".to_owned()
+            "check the host; the operator can add its CA to bake.authorities, or set a mirror or plain_http in [[bake.registries]]".to_owned()
         }
         _ => String::new(),
     }

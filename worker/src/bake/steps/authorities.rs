@@ -84,6 +84,11 @@ impl StepAuthorities {
         self.added.is_empty()
     }
 
+    /// The configured certificates in PEM.
+    pub(crate) fn to_pem(&self) -> String {
+        pem(&self.added)
+    }
+
     /// Adds the files to `folder`, which is in the sandbox's memory, and the variables that the step
     /// has not set itself.
     pub(super) fn provide(&self, spec: &mut SandboxSpec, view: LayerView<'_>, folder: &str) {
