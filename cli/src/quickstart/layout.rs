@@ -345,7 +345,7 @@ impl QuickstartLayout {
         let share = self.cache.bytes() / u64::from(WORKERS);
         let rest = ByteSize::from_bytes(share / 8);
         let layers = ByteSize::from_bytes(share - 2 * rest.bytes());
-        let authorities = match std::path::Path::new(LOCAL_AUTHORITIES).read_dir() {
+        let authorities = match Path::new(LOCAL_AUTHORITIES).read_dir() {
             Ok(_) => format!("authorities = [\"{LOCAL_AUTHORITIES}\"]\n"),
             Err(_) => String::new(),
         };
