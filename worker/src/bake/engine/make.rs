@@ -116,7 +116,8 @@ impl SandboxBackend<'_> {
             }
         }?;
         self.check_for_leaks(at, &upper).await?;
-        if has_labels {
+        // A stage never boots, and its tree must hold only what its steps wrote.
+        if has_labels && !self.is_stage() {
             let owner = self.engine.step_context.launcher.idmap().host_id(0);
             view::request_relabel(&upper, owner)
                 .map_err(|err| AttemptError::errored(format!("{label}: ask for labels: {err}")))?;
