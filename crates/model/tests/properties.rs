@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 
 use oast_model::pipeline::{
     self, AnsibleStep, Arch, AzureImage, AzureImageId, BakeEngine, BakeMachine, BakeSpec, BakeStep,
-    BaseFile, BaseImage, BootChain, BootIn, BootTest, Checksum, ConcurrencySpec, CopyFiles,
-    CopySource, CronTrigger, DiskSpec, DriveInterface, FileFormat, FilePlace, GitTrigger,
-    HttpCheck, ImageCheck, InputKind, InputSpec, InputValue, IsoInstallation, MirrorSpec,
-    OnFailure, OsFamily, PackagesStep, PackerBuild, PackerTemplate, PackerValue, Pipeline,
-    PipelineTrigger, PublishSpec, RELEASES, RequestOptions, RolloutGate, RolloutSpec,
+    BaseFile, BaseImage, BootChain, BootIn, BootTest, BuildStage, Checksum, ConcurrencySpec,
+    CopyFiles, CopySource, CronTrigger, DiskSpec, DriveInterface, FileFormat, FilePlace,
+    GitTrigger, HttpCheck, ImageCheck, InputKind, InputSpec, InputValue, IsoInstallation,
+    MirrorSpec, OnFailure, OsFamily, PackagesStep, PackerBuild, PackerTemplate, PackerValue,
+    Pipeline, PipelineTrigger, PublishSpec, RELEASES, RequestOptions, RolloutGate, RolloutSpec,
     RolloutStrategy, RunStep, ScanTest, SecretDelivery, SecretUse, StaticTest, StepAction,
     StepNetwork, SystemdStep, TestSpec, VmFirmware,
 };
@@ -501,6 +501,21 @@ fn bake() -> impl Strategy<Value = BakeSpec> {
             },
         )
         .prop_map(as_its_engine_can)
+        .prop_map(with_stages)
+}
+
+/// Gives some bakes two stages with the image's own steps, named against the alphabet.
+fn with_stages(mut bake: BakeSpec) -> BakeSpec {
+    if bake.steps.len() % 3 == 2 {
+        let first = BuildStage {
+            env: bake.env.clone(),
+            steps: bake.steps.clone(),
+            ..BuildStage::new("tools", BaseImage::Scratch)
+        };
+        let second = BuildStage::new("build", BaseImage::Stage(first.name.clone()));
+        bake.stages = vec![first, second];
+    }
+    bake
 }
 
 fn as_its_engine_can(mut bake: BakeSpec) -> BakeSpec {
@@ -741,7 +756,7 @@ proptest! {
             .collect();
         prop_assert!(errors.is_empty(), "{errors:#?}\n{yaml}");
         let mut read = checked.value.expect("no errors, so a value");
-        for step in &mut read.bake.steps {
+        for step in read.bake.all_steps_mut() {
             // A made pipeline stands in no file.
             prop_assert!(step.line > 0);
             step.line = 0;
