@@ -494,3 +494,23 @@ fn a_replaced_directory_leaves_its_mode_to_nothing() {
     assert_eq!(mode(&outside), before);
     assert_eq!(mode(&place.path("root/etc/file")), 0o644);
 }
+
+#[test]
+fn absolute_names_in_a_containers_layer_are_below_its_root() {
+    use sha2::Digest as _;
+    let place = Place::new();
+    let bytes = archive(&[
+        folder("/"),
+        file("/app/main", "program"),
+        other("/app/alias", EntryType::Link, "/app/main"),
+    ]);
+    fs::write(place.path("blob"), gzip(&bytes)).unwrap();
+    let digits = oast_attest::hash::hex(&sha2::Sha256::digest(&bytes));
+    let layer = ContainerLayer {
+        blob: File::open(place.path("blob")).unwrap(),
+        content: format!("sha256:{digits}"),
+    };
+    let (host_base, cancel) = (rustix::process::getuid().as_raw(), CancellationToken::new());
+    unpack_container(vec![layer], &place.path("root"), host_base, &cancel).unwrap();
+    assert_eq!(place.read("app/alias"), "program");
+}

@@ -1,8 +1,8 @@
 //! Extracts an untrusted tar archive into a root, entry by entry.
 //!
-//! - Paths must be relative UTF-8 of bounded length, without `..`. The kernel resolves parents
-//!   inside the root, so a symbolic link from an earlier entry cannot escape it. The last component
-//!   is never followed.
+//! - Paths must be UTF-8 of bounded length, without `..`, and relative except in a container's
+//!   layer. The kernel resolves parents inside the root, so a symbolic link from an earlier entry
+//!   cannot escape it. The last component is never followed.
 //! - An entry replaces any existing file at its path, as the archive's own tool does.
 //! - Bytes (including holes), entries and ids are limited. An archive bomb fails with an error that
 //!   names the limit.
@@ -117,6 +117,17 @@ pub enum WhiteoutMode {
     Files,
 }
 
+impl WhiteoutMode {
+    /// The path of an entry below the root. Container runtimes accept absolute paths in a layer,
+    /// and some image builders write them.
+    fn relative(self, raw: &[u8]) -> Result<String, TarUnpackError> {
+        match self {
+            Self::Signs => clean(&raw[raw.iter().take_while(|b| **b == b'/').count()..]),
+            Self::Files => clean(raw),
+        }
+    }
+}
+
 /// Unpacks layers into one root, the lowest first.
 pub struct TarUnpacker<'a> {
     tree: &'a RootTree,
@@ -168,11 +179,11 @@ impl<'a> TarUnpacker<'a> {
                 });
             }
             let mut entry = entry.map_err(TarUnpackError::Read)?;
-            let path = clean(&entry.path_bytes())?;
+            let path = whiteouts.relative(&entry.path_bytes())?;
             if whiteouts == WhiteoutMode::Signs && self.apply_whiteout(&path, &mine)? {
                 continue;
             }
-            self.entry(&mut entry, &path)?;
+            self.entry(&mut entry, &path, whiteouts)?;
             mine.insert(path.into_bytes());
         }
         Ok(())
@@ -311,6 +322,7 @@ impl<'a> TarUnpacker<'a> {
         &mut self,
         entry: &mut tar::Entry<'_, R>,
         path: &str,
+        whiteouts: WhiteoutMode,
     ) -> Result<(), TarUnpackError> {
         let kind = entry.header().entry_type();
         let at = path.as_bytes();
@@ -370,7 +382,7 @@ impl<'a> TarUnpacker<'a> {
                     .map_err(failed)
             }
             EntryType::Link => {
-                let target = clean(link_target(entry, path)?.as_bytes())?;
+                let target = whiteouts.relative(link_target(entry, path)?.as_bytes())?;
                 self.hard_link(parent.as_fd(), name, &target, path)
             }
             EntryType::Fifo => {
