@@ -497,7 +497,6 @@ fn a_replaced_directory_leaves_its_mode_to_nothing() {
 
 #[test]
 fn absolute_names_in_a_containers_layer_are_below_its_root() {
-    use sha2::Digest as _;
     let place = Place::new();
     let bytes = archive(&[
         folder("/"),
@@ -505,7 +504,7 @@ fn absolute_names_in_a_containers_layer_are_below_its_root() {
         other("/app/alias", EntryType::Link, "/app/main"),
     ]);
     fs::write(place.path("blob"), gzip(&bytes)).unwrap();
-    let digits = oast_attest::hash::hex(&sha2::Sha256::digest(&bytes));
+    let digits = sha256(&bytes);
     let layer = ContainerLayer {
         blob: File::open(place.path("blob")).unwrap(),
         content: format!("sha256:{digits}"),
