@@ -1,8 +1,6 @@
 //! Workers that do not see the farm's folder: sources, layers, images and logs go through any
 //! surviving member.
 
-mod packages;
-
 use std::path::Path;
 use std::time::Duration;
 

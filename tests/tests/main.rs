@@ -22,6 +22,7 @@ mod membership;
 mod no_space;
 mod opentofu;
 mod operations;
+mod packages;
 mod power;
 mod released;
 mod rollouts;

@@ -1,5 +1,7 @@
 //! A package is traced to its fleet, and the published version is scanned again.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
@@ -9,8 +11,8 @@ use oast_tests::small::{self, Small};
 use oast_tests::wait::{seen, until};
 use serde_json::Value;
 
-use super::BAKE;
-
+/// Time for a bake and its rollout on a busy machine.
+const BAKE: Duration = Duration::from_secs(300);
 const FILES: &str = "    - copy: { from: app, to: /srv/app }\n";
 /// The scanner passes only while its image has the directory `/srv/app`.
 const SCAN: &str =
@@ -22,7 +24,7 @@ async fn a_package_is_found_on_its_fleet_and_a_newer_scanner_rejects_it() -> Res
     let Some(oast) = need::oast(name) else {
         return Ok(());
     };
-    let plan = Plan::new(&oast).members(1).tls("30d").far_store().cloud();
+    let plan = Plan::new(&oast).members(1).cloud();
     let kinds = ["source", "bake", "test", "publish", "batch"];
     let farm = plan.worker(&kinds).start().await?;
     farm.apply(TEAM).await?;
