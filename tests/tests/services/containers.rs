@@ -182,6 +182,13 @@ async fn play(farm: &Farm, listen: SocketAddr, reports: &TcpListener) -> Result<
     let report = report.join().expect("it does not panic")?;
     ensure!(report == "stopped by USR1\n", "{report:?}");
 
+    let crash = "echo 'error: the till is locked' >&2; exit 7\n";
+    let files = [("oast.yaml", &*pipeline(TEST)), ("serve.sh", crash)];
+    copy.commit("a crash", &files)?;
+    let crashed = cli.run(&["run"])?;
+    ensure!(crashed.code != 0, "{}", crashed.said());
+    expect(&crashed.said(), &["code 7", "the till is locked"])?;
+
     // Its port stays open, so only HEALTHCHECK can notice.
     cli.good(&["fleet", "exec", "site", "--", "touch", "sick"])?;
     until("an unhealthy instance", RUN, async || {
@@ -199,7 +206,7 @@ fn run_commands(cli: &Cli) -> Result<()> {
     };
     for (line, expected) in [
         ("-- id -un", "clerk"),
-        ("-- printenv GREETING WORD", "hello\nit's 100%"),
+        ("-- env", "\nWORD=it's 100%\n"),
         ("--root -- grep -i alpine /etc/os-release", "Alpine"),
         ("--service files -- /busybox id -u", "65532"),
         ("--host -- ls /oast/containers", "bare\nsite"),
