@@ -283,6 +283,29 @@ fn the_layers_of_a_shared_base_are_told_from_the_teams_own() {
 }
 
 #[test]
+fn a_retry_keeps_its_work_on_a_shared_base_only_while_the_grant_lasts() {
+    let mut world = farm_with_app();
+    let (run, token) = start(&mut world, &text("payments", "app", ON_GOLDEN, ""));
+    world.steps(token, &[&layer("top", None, "")]);
+    end_bake(&mut world, (run, token));
+    let mut record = world.ledger.run_record(run).expect("open");
+    record.run.ending = Some(crate::task::EndStatus::Cancelled);
+    let reason = String::new();
+    world.farm(Command::CancelRun { run, reason });
+    for is_shared in [true, false] {
+        let retry = RetryRun::of(&record, None).expect("an ended run");
+        let CommandReply::Run(again) = world.farm(Command::RetryRun(Box::new(retry))) else {
+            panic!("no run")
+        };
+        let again = world.ledger.run_record(again).expect("open");
+        assert_eq!(again.run.image().is_some(), is_shared);
+        let mut layers = again.tasks.iter().flat_map(Task::finished_layers);
+        assert!(is_shared || layers.next().is_none());
+        unshare(&mut world);
+    }
+}
+
+#[test]
 fn a_base_trigger_fires_only_while_the_image_is_shared() {
     let mut world = farm();
     let text = text("payments", "web", ON_GOLDEN, "").replace("}]\nbake", "}, { base: {} }]\nbake");
