@@ -1,4 +1,3 @@
 FROM busybox
 SHELL ["/bin/sh", "-u", "-c"]
 RUN echo "$-" | grep -o u > /options
-CMD serve now

@@ -138,7 +138,8 @@ fn read_config(config: &Value) -> ContainerConfig {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
         user: text(&config["User"]),
-        workdir: text(&config["WorkingDir"]),
+        // buildah writes the default out for `scratch`.
+        workdir: text(&config["WorkingDir"]).filter(|path| path != "/"),
         shell: list(&config["Shell"]),
         entrypoint: list(&config["Entrypoint"]),
         cmd: list(&config["Cmd"]),
