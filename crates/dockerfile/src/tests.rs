@@ -315,6 +315,12 @@ fn mounts_get_dockers_defaults() {
 }
 
 #[test]
+fn a_mount_without_a_target_covers_the_working_directory() {
+    let lowered = Lowered::of("FROM node\nWORKDIR /w\nRUN --mount=source=. make\n");
+    assert_eq!(lowered.runs()[0].mounts()[0].target, "/w");
+}
+
+#[test]
 fn copies_have_absolute_destinations_and_clean_sources() {
     let sum = "ab".repeat(32);
     let file = format!(

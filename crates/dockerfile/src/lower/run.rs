@@ -98,9 +98,7 @@ impl StageState {
         };
         let target = match option("target")?.filter(|target| !target.is_empty()) {
             Some(target) => absolute(self.workdir(), &target),
-            None if mount.kind != MountKind::Secret => {
-                return refuse("the mount has no target", "add `target=PATH`");
-            }
+            None if mount.kind != MountKind::Secret => self.workdir().to_owned(),
             None if mount.get("env").is_some() => return Ok(None),
             None => {
                 let name = mount.secret_id()?.rsplit('/').next().unwrap_or_default();

@@ -16,7 +16,7 @@ const INSTRUCTIONS: [(&str, &str); 44] = [
     ("RUN --device=gpu a", "`--device` is not supported"),
     ("RUN --mount=type=ssh a", "--mount=type=secret"),
     ("RUN --mount=type=volume,target=/a a", "not a type of mount"),
-    ("RUN --mount=type=cache a", "no target"),
+    ("RUN --mount=type=cache,target a", "`target` has no value"),
     (
         "RUN --mount=type=cache,target=/a,from=b a",
         "`from` or `source`",
