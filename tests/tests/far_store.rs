@@ -97,13 +97,97 @@ async fn what_one_worker_baked_another_goes_on_with() -> Result<()> {
     farm.finish().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Result<()> {
+    let Some(oast) = need::oast("a_stage_is_reused_explained_attested_and_revoked_across_workers")
+    else {
+        return Ok(());
+    };
+    let kinds = ["source", "bake", "test", "publish"];
+    let plan = Plan::new(&oast).tls("30d").far_store();
+    let farm = plan.worker(&kinds).worker(&kinds).start().await?;
+    farm.apply(TEAM).await?;
+    farm.apply(REPOSITORY).await?;
+    let copy = Copy::new()?;
+    Small::make()?.lay_out(copy.folder())?;
+    let cli = farm.cli().limit(BAKE);
+    // Steps 0 to 2 are `tools`, 3 and 4 `build`, and 5 to 8 the image.
+    let bake_with = async |subject: &str, command: &str| -> Result<(String, Task)> {
+        let stages = format!(
+            "bake:\n  stages:\n    tools:\n      from: {{ disk: {{ path: base/disk.raw.gz }} }}\n      steps: [{{ workdir: /srv }}, {{ run: write tool compiler }}]\n    build: {{ from: {{ stage: tools }}, steps: [{{ run: \"{command}\" }}] }}\n"
+        );
+        let step = "    - copy: { stage: build, from: /srv/result, to: /srv/result }\n";
+        let pipeline = small::pipeline("demo", "web", step, TRIGGERS).replace("bake:\n", &stages);
+        push_files(
+            &farm,
+            &copy,
+            subject,
+            &[("oast.yaml", &pipeline), (small::VERSION, "1")],
+        )?;
+        let id = run(&farm, subject).await?;
+        let task = bake(&done(&farm, &id).await?)?;
+        Ok((id, task))
+    };
+    let executed = |task: &Task| -> Vec<usize> {
+        let numbers = 0..task.steps.len();
+        numbers.filter(|at| !task.steps[*at].cached).collect()
+    };
+    let (_, first) = bake_with("one", "write result same").await?;
+    ensure!(
+        first.steps[4].stage == "build" && first.steps[4].since_ms > 0,
+        "{first:?}"
+    );
+
+    // The other worker reads the stages' layers through the members.
+    farm.kill(&first.attempts.last().context("an attempt")?.worker)
+        .await?;
+    let (id, second) = bake_with("two", "wait 1\\nwrite result same").await?;
+    ensure!(executed(&second) == [4], "{second:?}");
+    let explained = cli.good(&["bake", "explain", &id])?;
+    for line in [
+        "hit   build: base stage tools",
+        "miss  build: run wait 1: its command changed",
+    ] {
+        ensure!(explained.contains(line), "{explained}");
+    }
+    let statement = cli.good(&["image", "verify", "web", "-o", "json"])?;
+    ensure!(
+        statement.contains("step 2: tools: run write tool"),
+        "{statement}"
+    );
+    let shell = cli.run(&["bake", "shell", &id, "--step", "build: run"])?;
+    ensure!(
+        shell.said().contains("before step 4 (build: run wait 1)"),
+        "{shell:?}"
+    );
+
+    let tool = &second.steps[2].layer;
+    let revoked = cli.good(&["bake", "revoke", tool, "--reason", "poisoned", "--yes"])?;
+    ensure!(
+        revoked.contains("web:1") && revoked.contains("web:2"),
+        "{revoked}"
+    );
+    let (_, third) = bake_with("three", "write result same").await?;
+    ensure!(executed(&third) == [2, 4], "{third:?}");
+    farm.finish().await
+}
+
 fn is_empty(folder: &Path) -> Result<bool> {
     Ok(std::fs::read_dir(folder)?.next().is_none())
 }
 
 fn push(farm: &Farm, copy: &Copy, page: &str) -> Result<()> {
     let pipeline = small::pipeline("demo", "web", STEP, TRIGGERS);
-    copy.commit(page, &[("oast.yaml", &pipeline), (small::VERSION, page)])?;
+    push_files(
+        farm,
+        copy,
+        page,
+        &[("oast.yaml", &pipeline), (small::VERSION, page)],
+    )
+}
+
+fn push_files(farm: &Farm, copy: &Copy, subject: &str, files: &[(&str, &str)]) -> Result<()> {
+    copy.commit(subject, files)?;
     let url = format!(
         "http://you:{}@{}/git/web.git",
         farm.token("admin"),
