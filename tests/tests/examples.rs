@@ -4,6 +4,7 @@
 //! docs/tutorial.md.
 
 mod init;
+mod sharing;
 mod tutorial;
 
 use anyhow::{Context, Result, ensure};
@@ -72,7 +73,12 @@ async fn play(farm: &ExampleFarm, example: Example) -> Result<()> {
     for fleet in [staging, production] {
         app.expect_heading(fleet, CHANGED).await?;
     }
-    traffic.nobody_failed("the change and the broken version")
+    traffic.nobody_failed("the change and the broken version")?;
+    // The base is the same for all examples.
+    if matches!(example, Example::Go) {
+        sharing::replace_the_base(farm, &app).await?;
+    }
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
