@@ -81,7 +81,12 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         env: [("PYTHONUNBUFFERED", "1".to_owned())].into(),
         ..AppRecipe::default()
     };
-    recipe.serve("web", start.command);
+    let mut command = start.command;
+    // WhiteNoise serves collected files. Collecting loads the settings, which only a fleet has.
+    if files.has("manage.py") && declares("whitenoise") && !command.starts_with("export ") {
+        command = format!("{BIN}/python manage.py collectstatic --noinput && exec {command}");
+    }
+    recipe.serve("web", command);
     recipe.listen_on(start.port);
     if files.has("manage.py") {
         recipe.migrate = Some(format!("{BIN}/python manage.py migrate --noinput"));
@@ -113,11 +118,23 @@ fn other_version(
     let mut wanted: Vec<&str> = keys.into_iter().filter_map(|key| key?.as_str()).collect();
     wanted.extend(pinned.lines().next());
     wanted.extend(runtime.trim().strip_prefix("python-"));
+    let requirements = files.text("requirements.txt").to_lowercase();
+    wanted.extend(requirements.lines().any(is_django_6).then_some(">=3.12"));
     let fits = |minor: &u32| (wanted.iter()).all(|text| requirement::allows(text, &[3, *minor]));
     match fits(&release.pick(11, 13)) {
         true => None,
         false => REGISTRY_VERSIONS.into_iter().find(fits),
     }
+}
+
+/// Whether a requirement asks for Django 6 or later. requirements.txt cannot name a Python version.
+fn is_django_6(line: &str) -> bool {
+    let Some((name, version)) = line.split_once('=') else {
+        return false;
+    };
+    let name = name.split(['[', '>', '~', ' ']).next();
+    let version = requirement::numbers(version.trim_start_matches('='));
+    name == Some("django") && version.first().is_some_and(|major| *major >= 6)
 }
 
 /// Adds the steps that install the dependencies into /opt/venv.

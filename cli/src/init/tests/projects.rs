@@ -126,7 +126,10 @@ fn python_finds_the_application_and_its_server() {
         "libpq-dev",
         "manage.py migrate",
     ];
-    check(&django, &parts, &["npm"]);
+    check(&django, &parts, &["npm", "collectstatic", "registry"]);
+    let newer = [("requirements.txt", "Django[argon2]==6.1\nwhitenoise\n")];
+    let parts = ["collectstatic --noinput && exec", "python:3.13"];
+    check(&[&django[..], &newer].concat(), &parts, &[]);
     let fastapi = [
         (
             "pyproject.toml",
