@@ -80,10 +80,7 @@ fn a_bake_names_only_the_logins_that_it_uses_and_needs_the_feature() {
     let mut world = World::of_version(4);
     let (_, token) = world.bake(PIPELINE);
     let work = world.ledger.assignment(token).expect("a live lease").work;
-    assert_eq!(
-        work.named_secrets(),
-        [name::<crate::names::SecretName>("hub")]
-    );
+    assert_eq!(work.named_secrets(), [name::<SecretName>("hub")]);
     let features = text_pipeline(PIPELINE).features();
     assert!(features.contains(Feature::RegistryImages));
 }
