@@ -8,6 +8,7 @@ mod demo;
 mod example;
 mod layout;
 mod load;
+mod mirror;
 mod observer;
 mod report;
 mod repository;
@@ -71,6 +72,9 @@ pub struct QuickstartArgs {
     /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
     #[arg(long, value_name = "HOST:PORT", value_parser = permit)]
     permit: Vec<String>,
+    /// Pull the images of Docker Hub, or of the registry HOST, from this URL (repeatable).
+    #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
+    registry_mirror: Vec<mirror::RegistryMirror>,
     /// Start the farm with only the team `demo`, and push nothing.
     #[arg(long)]
     no_demo: bool,
@@ -178,7 +182,7 @@ async fn quickstart(
     let counter = StepCounter::start(tasks)
         .await
         .context("listen for the steps")?;
-    layout.prepare(counter.address(), &args.permit)?;
+    layout.prepare(counter.address(), &args.permit, &args.registry_mirror)?;
     let waiting = ui.wait("starting three members, the local cloud and two workers");
     let (farm, events) = FarmNamespace::start(FarmSpec {
         exe,

@@ -24,6 +24,8 @@ use oast_tls::{
     create_key_directory,
 };
 
+use super::mirror::{RegistryMirror, worker_entries};
+
 /// Number of members.
 pub const MEMBERS: u16 = 3;
 /// Number of workers.
@@ -188,7 +190,12 @@ impl QuickstartLayout {
 
     /// Creates directories, tokens, certificates and configuration files. Existing tokens and the
     /// CA are kept.
-    pub fn prepare(&self, counter: SocketAddr, permits: &[String]) -> anyhow::Result<()> {
+    pub fn prepare(
+        &self,
+        counter: SocketAddr,
+        permits: &[String],
+        mirrors: &[RegistryMirror],
+    ) -> anyhow::Result<()> {
         for folder in ["logs", "config", "store", "tokens"] {
             let path = self.root.join(folder);
             fs::DirBuilder::new()
@@ -216,10 +223,8 @@ impl QuickstartLayout {
             self.write_config(&format!("member-{id}"), &self.member_config(id))?;
         }
         for number in 1..=WORKERS {
-            self.write_config(
-                &format!("worker-{number}"),
-                &self.worker_config(number, counter),
-            )?;
+            let config = self.worker_config(number, counter) + &worker_entries(mirrors);
+            self.write_config(&format!("worker-{number}"), &config)?;
         }
         self.write_config("local-cloud", &self.cloud_config(permits))
     }

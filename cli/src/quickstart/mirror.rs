@@ -1,0 +1,67 @@
+//! `--registry-mirror`: where the workers pull a registry's images.
+
+use oast_model::pipeline::registry_host;
+use url::Url;
+
+/// The registry of image names without a host.
+const DEFAULT_HOST: &str = "docker.io";
+
+/// A registry, and the one that is asked instead.
+#[derive(Clone, Debug)]
+pub struct RegistryMirror {
+    host: String,
+    url: Url,
+}
+
+impl RegistryMirror {
+    /// Parses `[HOST=]URL`.
+    pub fn parse(text: &str) -> Result<RegistryMirror, String> {
+        let (host, url) = text.split_once('=').unwrap_or((DEFAULT_HOST, text));
+        let host = registry_host(host).ok_or("HOST is a name and an optional port")?;
+        let is_origin = |url: &Url| {
+            matches!(url.scheme(), "http" | "https")
+                && url.username().is_empty()
+                && url.password().is_none()
+        };
+        let url = Url::parse(url).ok().filter(is_origin);
+        let url = url.ok_or("write a URL without a login, such as http://127.0.0.1:5000")?;
+        Ok(RegistryMirror { host, url })
+    }
+}
+
+/// The entries for a worker's configuration. The last mirror of a host counts.
+pub fn worker_entries(mirrors: &[RegistryMirror]) -> String {
+    let pairs = mirrors.iter().map(|mirror| (&mirror.host, &mirror.url));
+    let by_host: std::collections::BTreeMap<_, _> = pairs.collect();
+    let entries = by_host.into_iter().map(|(host, url)| {
+        let url = toml::Value::from(url.as_str());
+        format!("\n[[bake.registries]]\nhost = \"{host}\"\nmirror = {url}\n")
+    });
+    entries.collect::<Vec<String>>().concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_is_for_docker_hub_unless_it_names_a_host() {
+        let mirrors = ["http://127.0.0.1:5000", "ghcr.io=https://hub.test/github"];
+        let mirrors = mirrors.map(|text| RegistryMirror::parse(text).unwrap());
+        let config: toml::Table = toml::from_str(&worker_entries(&mirrors)).unwrap();
+        let entries = &config["bake"]["registries"];
+        assert_eq!(entries[0]["host"].as_str(), Some("docker.io"));
+        assert_eq!(entries[1]["host"].as_str(), Some("ghcr.io"));
+        assert_eq!(
+            entries[1]["mirror"].as_str(),
+            Some("https://hub.test/github")
+        );
+        for text in [
+            "hub.test",
+            "a b=http://hub.test",
+            "https://me:secret@hub.test",
+        ] {
+            assert!(RegistryMirror::parse(text).is_err(), "{text}");
+        }
+    }
+}
