@@ -110,7 +110,8 @@ def compare(folder):
     # grype reads SBOMs with syft's decoders, and matches advisories by the type that they give.
     for name in ["ours.cdx.json", "ours.spdx.json"]:
         decoded = syft("convert", folder / name)
-        # This release merges equal names and versions of different distributions, as in the three rpm roots.
+        # This release lowercases Go paths from SPDX, and merges the equal packages of the three rpm roots.
         read = {identity(package["purl"]) for package in decoded}
-        assert read <= ours and {one[:3] for one in read} == {one[:3] for one in ours}, f"{name}: {read ^ ours}"
+        read, written = ({(kind, path.lower(), version) for kind, path, version, _ in side} for side in (read, ours))
+        assert read == written, f"{name}: {read ^ written}"
         assert all(package["type"] not in ("", "UnknownPackage") for package in decoded), name
