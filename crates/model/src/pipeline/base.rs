@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::*;
+use crate::document::suggest::nearest;
 use crate::format::*;
 use crate::names::{ChannelName, ImageName};
 
@@ -185,11 +186,43 @@ fn read_release(reader: &mut DocumentReader, node: &YamlNode) -> Option<BaseImag
         return None;
     }
     let names = names.each_ref().map(String::as_str);
-    let (distribution, release, _) = RELEASES[reader.choice(node, "a base", &names)?];
+    let Some(index) = names.iter().position(|name| *name == text) else {
+        let message = format!("`{}` is not a base", shorten(text));
+        let hint = unknown_base_hint(text, &names);
+        reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
+        return None;
+    };
+    let (distribution, release, _) = RELEASES[index];
     Some(BaseImage::Distribution {
         distribution,
         release: release.to_owned(),
     })
+}
+
+/// The fix for a text that is no release. It is often a base that needs a key.
+fn unknown_base_hint(text: &str, releases: &[&str]) -> String {
+    let is_registry_image = RegistryImage::new(text).parse().is_ok();
+    let nearest = nearest(text, releases.iter().copied().chain([SCRATCH]));
+    if is_registry_image && text.contains([':', '/']) {
+        let release = nearest.map(|name| format!("`{name}`, or "));
+        let release = release.unwrap_or_default();
+        return format!("write {release}`{{ registry: \"{text}\" }}` for a container image");
+    }
+    match (nearest, text.split_once('@')) {
+        (Some(name), _) => format!("did you mean `{name}`?"),
+        (None, Some((image, channel))) if !channel.contains(':') => format!(
+            "write `{{ image: {}, channel: {} }}`",
+            shorten(image),
+            shorten(channel)
+        ),
+        _ => {
+            let name = if is_registry_image { text } else { "NAME" };
+            format!(
+                "write one of {}, or `{{ registry: {name} }}` for a container image, or `{{ stage: {name} }}`",
+                releases.join(", ")
+            )
+        }
+    }
 }
 
 fn release_schema() -> JsonValue {
