@@ -114,8 +114,10 @@ impl PackageQuery {
         if name.contains(['<', '>', '=']) || version.is_some_and(is_range) {
             return Err("version ranges are not supported: use `*`, such as lodash@4.17.*");
         }
+        let ecosystem = prefixed.map(|(ecosystem, _)| ecosystem);
+        check_colons(ecosystem, name)?;
         Ok(PackageQuery {
-            ecosystem: prefixed.map(|(ecosystem, _)| ecosystem),
+            ecosystem,
             name: name.to_lowercase(),
             version: version.map(str::to_owned),
         })
@@ -137,6 +139,29 @@ impl PackageQuery {
         let is_version = |version: &str| matches_pattern(bare(version), bare(&package.version));
         names.any(is_name) && self.version.as_deref().is_none_or(is_version)
     }
+}
+
+/// Only Maven's names have a colon. Any other would match nothing, which reads as "not affected".
+fn check_colons(ecosystem: Option<Ecosystem>, name: &str) -> Result<(), &'static str> {
+    let Some((group, artifact)) = name.split_once(':') else {
+        return Ok(());
+    };
+    let is_version = artifact.starts_with(|c: char| c.is_ascii_digit()) && artifact.contains('.');
+    let is_other = ecosystem.is_some_and(|own| own != Ecosystem::Maven);
+    if is_version || is_other {
+        return Err("write [TYPE:]NAME[@VERSION], such as npm:lodash@4.17.21");
+    }
+    let is_site = ["crates.io", "pypi.org", "node.js"].contains(&group.to_lowercase().as_str());
+    if ecosystem.is_none() && (is_site || !group.contains(['.', '*'])) {
+        return Err(
+            "the type is unknown: use deb, apk, rpm, npm, pypi, maven, golang, composer or cargo; \
+             for a Maven group without a dot, write maven:GROUP:ARTIFACT",
+        );
+    }
+    if group.is_empty() || artifact.is_empty() || artifact.contains(':') {
+        return Err("write a Maven package as GROUP:ARTIFACT[@VERSION]");
+    }
+    Ok(())
 }
 
 fn is_range(version: &str) -> bool {
@@ -211,6 +236,27 @@ mod tests {
     fn a_search_that_could_only_find_nothing_is_refused() {
         for text in ["", "npm:", "a@", "a b", "a<2", "a==2", "a@^1", "pkg:npm/a"] {
             assert!(PackageQuery::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_type_is_refused_with_the_known_ones() {
+        for text in [
+            "pip:flask",
+            "apt:bash@1:5",
+            "jar:a.b:c",
+            "crates.io:a",
+            ":a",
+        ] {
+            let why = PackageQuery::parse(text).unwrap_err();
+            let mut types = Ecosystem::ALL.into_iter();
+            assert!(types.all(|one| why.contains(one.as_str())), "{text}");
+        }
+        for text in ["a:4.17", "a.b:c:1.0", "deb:libc6:amd64", "a.b:", "maven::a"] {
+            assert!(PackageQuery::parse(text).is_err(), "{text}");
+        }
+        for text in ["maven:junit:junit", "*:log4j", "bash@1:5.2", "Go:a"] {
+            assert!(PackageQuery::parse(text).is_ok(), "{text}");
         }
     }
 }
