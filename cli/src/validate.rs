@@ -111,7 +111,11 @@ fn check(path: &Path) -> ValidationReport {
     } else {
         path.display().to_string()
     };
-    match read(path) {
+    let text = match dockerfiles::has_usual_name(&file) {
+        true => read_with(path, |bytes| oast_dockerfile::decode(&bytes)),
+        false => read(path),
+    };
+    match text {
         Ok(text) => {
             let (kind, problems) = validate_text(&file, &text);
             ValidationReport {
@@ -158,6 +162,10 @@ fn check(path: &Path) -> ValidationReport {
 
 /// Reads a text file up to a size limit. The parser rejects a larger file.
 pub fn read(path: &Path) -> std::io::Result<String> {
+    read_with(path, text::decode)
+}
+
+fn read_bytes(path: &Path) -> std::io::Result<Vec<u8>> {
     let limit = u64::try_from(yaml::FILE_BYTES_MAX)
         .unwrap_or(u64::MAX)
         .saturating_add(1);
@@ -172,11 +180,19 @@ pub fn read(path: &Path) -> std::io::Result<String> {
             .take(limit)
             .read_to_end(&mut bytes)?;
     }
+    Ok(bytes)
+}
+
+fn read_with(
+    path: &Path,
+    decode: fn(Vec<u8>) -> Result<String, text::TextError>,
+) -> std::io::Result<String> {
+    let bytes = read_bytes(path)?;
     if bytes.len() > yaml::FILE_BYTES_MAX {
         // The limit may have split a character.
         return Ok(String::from_utf8_lossy(&bytes).into_owned());
     }
-    text::decode(bytes)
+    decode(bytes)
         .map_err(|why| std::io::Error::new(std::io::ErrorKind::InvalidData, why.to_string()))
 }
 

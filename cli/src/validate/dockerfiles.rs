@@ -5,7 +5,9 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use oast_dockerfile::{DOCKERFILE_BYTES_MAX, RepositoryFiles};
+use oast_dockerfile::{
+    DOCKERFILE_BYTES_MAX, DockerfileError, DockerfileExpansion, RepositoryFiles,
+};
 use oast_model::document::{Diagnostic, DiagnosticSeverity};
 use oast_model::pipeline::{self, Pipeline};
 
@@ -33,6 +35,19 @@ impl RepositoryFiles for DirectoryFiles<'_> {
     fn may_have(&self, path: &str) -> bool {
         self.0.join(path).symlink_metadata().is_ok()
     }
+
+    fn names_in(&self, directory: &str) -> Option<Vec<String>> {
+        // The top may be the empty path.
+        let path = Path::new(".").join(self.0).join(directory);
+        if !path.is_dir() {
+            return Some(Vec::new());
+        }
+        let entries = std::fs::read_dir(path).ok()?.flatten();
+        let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let mut names: Vec<String> = names.filter(|name| name != ".git").collect();
+        names.sort();
+        Some(names)
+    }
 }
 
 /// Whether a file has one of the usual names, such as `Dockerfile.dev` or `api.Dockerfile`.
@@ -49,10 +64,18 @@ pub(super) fn has_usual_name(file: &str) -> bool {
 
 /// The problems of a Dockerfile without a pipeline.
 pub(super) fn check_alone(file: &str, text: &str) -> Vec<Diagnostic> {
-    let errors = oast_dockerfile::check(file, text).into_iter();
-    errors
-        .map(|error| error.diagnostic(DiagnosticSeverity::Error, text))
+    let expansion = oast_dockerfile::check(file, text);
+    with_severities(&expansion)
+        .map(|(problem, severity)| problem.diagnostic(severity, text))
         .collect()
+}
+
+fn with_severities(
+    expansion: &DockerfileExpansion,
+) -> impl Iterator<Item = (&DockerfileError, DiagnosticSeverity)> {
+    let (errors, warnings) = (expansion.errors.iter(), expansion.warnings.iter());
+    let errors = errors.map(|one| (one, DiagnosticSeverity::Error));
+    errors.chain(warnings.map(|one| (one, DiagnosticSeverity::Warning)))
 }
 
 /// Adds the problems of the Dockerfiles that valid pipelines name, each to the report of its file.
@@ -68,15 +91,10 @@ pub(super) fn check(reports: &mut Vec<ValidationReport>) {
         };
         let top = repository_top(Path::new(&file), &pipeline);
         let expansion = oast_dockerfile::expand(&pipeline.bake, &file, &DirectoryFiles(&top));
-        let errors = expansion
-            .errors
-            .iter()
-            .map(|one| (one, DiagnosticSeverity::Error));
-        let warnings = expansion
-            .warnings
-            .iter()
-            .map(|one| (one, DiagnosticSeverity::Warning));
-        for (problem, severity) in errors.chain(warnings) {
+        for path in &expansion.dockerfiles {
+            report_of(reports, &top.join(path));
+        }
+        for (problem, severity) in with_severities(&expansion) {
             let report = match problem.file == file {
                 true => &mut reports[index],
                 false => report_of(reports, &top.join(&problem.file)),
@@ -133,12 +151,18 @@ fn report_of<'a>(reports: &'a mut Vec<ValidationReport>, path: &Path) -> &'a mut
     if known.is_none() {
         reports.push(ValidationReport {
             file,
-            text: super::read(path).unwrap_or_default(),
+            text: shown_text(path),
             kind: KIND,
             problems: Vec::new(),
         });
     }
     &mut reports[index]
+}
+
+/// The text for excerpts, also of a file whose encoding is its problem.
+fn shown_text(path: &Path) -> String {
+    let bytes = super::read_bytes(path).unwrap_or_default();
+    oast_dockerfile::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())
 }
 
 #[cfg(test)]
@@ -190,6 +214,8 @@ mod tests {
 
     #[test]
     fn a_dockerfile_is_recognized_by_its_name() {
+        let quoted = problems("Dockerfile", "Dockerfile", "FROM node\nCMD ['a']\n");
+        assert_eq!(quoted, ["Dockerfile:2 warning"]);
         let file = "FROM node\nCOPY none /\nRUN --mount=type=ssh make\n";
         assert_eq!(
             problems("Dockerfile", "Dockerfile", file),
@@ -197,5 +223,20 @@ mod tests {
         );
         assert!(has_usual_name("a/api.Dockerfile") && has_usual_name("Containerfile.dev"));
         assert!(!has_usual_name("dockerfile/oast.yaml") && !has_usual_name("dockerfile.yaml"));
+    }
+
+    #[test]
+    fn a_good_dockerfile_counts_as_checked_whatever_its_comments_encoding() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
+            stages: { web: { dockerfile: Dockerfile } }\npublish: { image: web, channel: stable }\n";
+        fs::write(folder.path().join("oast.yaml"), pipeline).expect("write");
+        fs::write(folder.path().join("Dockerfile"), b"# caf\xe9\nFROM a\n").expect("write");
+        for (file, count) in [("oast.yaml", 2), ("Dockerfile", 1)] {
+            let mut reports = vec![super::super::check(&folder.path().join(file))];
+            check(&mut reports);
+            assert_eq!(reports.len(), count, "{reports:?}");
+            assert_eq!(reports[count - 1].problems, []);
+        }
     }
 }

@@ -6,18 +6,19 @@
 mod context;
 mod instructions;
 mod stages;
+mod warnings;
 
 use std::collections::BTreeMap;
 
 use context::ContextRead;
-pub use context::{DOCKERFILE_BYTES_MAX, RepositoryFiles};
+pub use context::{DOCKERFILE_BYTES_MAX, RepositoryFiles, names_below};
 use oast_model::document::reader::shorten;
 use oast_model::pipeline::{Arch, BakeSpec, BaseImage, BuildStage, DockerfileBuild};
 use stages::StageExpander;
 
 use crate::error::{DockerfileError, InstructionError, suggest};
 use crate::file::ParsedDockerfile;
-use crate::path::clean;
+use crate::path::{clean, inside};
 
 /// The most stages of a bake, after the expansion.
 const STAGES_MAX: usize = 256;
@@ -33,6 +34,8 @@ pub struct DockerfileExpansion {
     pub errors: Vec<DockerfileError>,
     /// What is probably not intended, such as an argument that no `ARG` declares.
     pub warnings: Vec<DockerfileError>,
+    /// The paths of the Dockerfiles that were read and parsed.
+    pub dockerfiles: Vec<String>,
     reads: Vec<ContextRead>,
 }
 
@@ -87,18 +90,21 @@ pub fn expand(
 }
 
 /// Checks a Dockerfile without its pipeline and its context, for the last stage and those it needs.
-pub fn check(file: &str, text: &str) -> Vec<DockerfileError> {
+pub fn check(file: &str, text: &str) -> DockerfileExpansion {
     let mut build = DockerfileBuild::new("Dockerfile");
     let ids = crate::summary::summary(text).unwrap_or_default().secrets;
     let given = ids
         .into_iter()
         .filter_map(|id| Some((id, "secret".parse().ok()?)));
     build.secrets = given.collect();
-    let mut errors = expand_alone(&build, &context::LoneDockerfile(text)).errors;
-    for error in &mut errors {
-        file.clone_into(&mut error.file);
+    let mut expansion = expand_alone(&build, &context::LoneDockerfile(text));
+    // The keys are made up here, so nobody could act on a warning about them.
+    let is_own = |warning: &DockerfileError| warning.file == build.path;
+    expansion.warnings.retain(is_own);
+    for problem in expansion.errors.iter_mut().chain(&mut expansion.warnings) {
+        file.clone_into(&mut problem.file);
     }
-    errors
+    expansion
 }
 
 /// Expands one Dockerfile as the stage `web`.
@@ -138,10 +144,12 @@ impl ExpansionRequest<'_> {
             Ok(prepared) => prepared,
             Err(errors) => return all.errors.extend(errors),
         };
+        all.dockerfiles.push(path);
         let first_error = all.errors.len();
         StageExpander::new(self, &file, target, globals, all).run();
         all.errors[first_error..].sort_by_key(|error| error.line);
         all.errors.dedup();
+        all.warnings.dedup();
     }
 
     /// The parsed file, the index of its target and the values of its global arguments.
@@ -151,8 +159,7 @@ impl ExpansionRequest<'_> {
     ) -> Result<(ParsedDockerfile, usize, BTreeMap<String, String>), Vec<DockerfileError>> {
         let Some(text) = context::read_text(self.files, path).map_err(|error| vec![error])? else {
             let message = format!("the repository has no file {}", shorten(path));
-            let hint = "`dockerfile` is a path from the top of the repository";
-            return Err(vec![self.key_error(message, hint)]);
+            return Err(vec![self.key_error(message, self.missing_file_hint(path))]);
         };
         let file = ParsedDockerfile::parse(path, &text)?;
         let target = match &self.build.target {
@@ -163,11 +170,29 @@ impl ExpansionRequest<'_> {
                     .iter()
                     .filter_map(|one| one.from.name.as_deref());
                 let message = format!("{path} has no stage `{}`", shorten(name));
-                vec![self.key_error(message, suggest(name, &Vec::from_iter(names)))]
+                let names = Vec::from_iter(names);
+                let hint = match names.is_empty() {
+                    true => format!(
+                        "name a stage with `FROM IMAGE AS {}`, or remove `target` to build the last one",
+                        shorten(name)
+                    ),
+                    false => suggest(name, &names),
+                };
+                vec![self.key_error(message, hint)]
             })?,
         };
         let globals = file.global_values(&self.build.args, self.arch, &file.stages[target]);
         Ok((file, target, globals.map_err(|error| vec![error])?))
+    }
+
+    fn missing_file_hint(&self, path: &str) -> String {
+        const RULE: &str = "`dockerfile` is a path from the top of the repository";
+        let beside = self.pipeline_file.rsplit_once('/');
+        let beside = beside.map(|(directory, _)| inside(directory, path));
+        match beside.filter(|beside| beside != path && self.files.may_have(beside)) {
+            Some(beside) => format!("{RULE}: write `{}`", shorten(&beside)),
+            None => context::similar_path(self.files, path).unwrap_or_else(|| RULE.to_owned()),
+        }
     }
 
     /// A problem with the `dockerfile` key.

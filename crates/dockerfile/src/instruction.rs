@@ -6,6 +6,7 @@ mod mount;
 pub(crate) use flags::{InstructionFlags, parse_boolean};
 pub(crate) use mount::{MountKind, MountOptions};
 use oast_model::document::reader::shorten;
+use oast_model::document::suggest::nearest;
 
 use crate::error::{InstructionResult, refuse, suggest};
 use crate::lines::{HeredocMarker, heredoc_markers, heredoc_words};
@@ -124,7 +125,7 @@ impl Instruction {
         let Some((keyword, known)) = keywords.find(|(one, _)| one.eq_ignore_ascii_case(written))
         else {
             let message = format!("`{}` is not an instruction", shorten(written));
-            return refuse(message, suggest(written, &KEYWORDS.map(|(one, _)| one)));
+            return refuse(message, unknown_keyword_hint(written, escape));
         };
         let (flags, rest) = InstructionFlags::parse(keyword, known, rest, escape)?;
         if rest.is_empty() && !matches!(keyword, "CMD" | "ENTRYPOINT") {
@@ -206,6 +207,19 @@ impl Instruction {
 pub(crate) fn is_remote(source: &str) -> bool {
     let starts = ["http://", "https://", "git://", "ssh://", "git@"];
     starts.iter().any(|start| source.starts_with(start))
+}
+
+/// A word that is not written like a keyword usually belongs to the line before.
+fn unknown_keyword_hint(written: &str, escape: char) -> String {
+    let keywords = KEYWORDS.map(|(one, _)| one);
+    if written.chars().all(|next| next.is_ascii_uppercase()) {
+        return suggest(written, &keywords);
+    }
+    let hint = format!("to continue the previous line, end that line with `{escape}`");
+    match nearest(written, keywords).filter(|_| written.starts_with(char::is_alphabetic)) {
+        Some(meant) => format!("{hint}; or did you mean `{meant}`?"),
+        None => hint,
+    }
 }
 
 fn parse_from(flags: &InstructionFlags, rest: &str) -> InstructionResult<FromInstruction> {

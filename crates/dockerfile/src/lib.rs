@@ -10,6 +10,7 @@
 //! (docs/decisions/0083). What is not supported is an error with its line. Nothing here touches a
 //! disk, a clock or a network.
 
+mod encoding;
 mod error;
 mod expand;
 mod file;
@@ -24,8 +25,11 @@ mod words;
 
 use std::collections::BTreeMap;
 
+pub use encoding::decode;
 pub use error::DockerfileError;
-pub use expand::{DOCKERFILE_BYTES_MAX, DockerfileExpansion, RepositoryFiles, check, expand};
+pub use expand::{
+    DOCKERFILE_BYTES_MAX, DockerfileExpansion, RepositoryFiles, check, expand, names_below,
+};
 pub use lower::lower;
 use oast_model::container::ContainerConfig;
 use oast_model::pipeline::DockerfileBuild;

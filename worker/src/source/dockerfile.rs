@@ -2,7 +2,7 @@
 
 use oast_artifacts::{ArtifactStore, EntryKind, SourceTree};
 use oast_daemon::telemetry::chain;
-use oast_dockerfile::{DOCKERFILE_BYTES_MAX, DockerfileError, RepositoryFiles};
+use oast_dockerfile::{DOCKERFILE_BYTES_MAX, DockerfileError, RepositoryFiles, names_below};
 use oast_model::pipeline::BakeSpec;
 
 use super::gap::TreeGap;
@@ -84,6 +84,18 @@ impl RepositoryFiles for CommitDockerfiles<'_> {
         let mut parents = path.match_indices('/').map(|(end, _)| &path[..end]);
         self.tree.under(path).next().is_some()
             || parents.any(|parent| self.link_target(parent).is_some())
+    }
+
+    fn names_in(&self, directory: &str) -> Option<Vec<String>> {
+        let parents = directory
+            .match_indices('/')
+            .map(|(end, _)| &directory[..end]);
+        let mut passed = parents.chain([directory]);
+        if passed.any(|path| self.link_target(path).is_some()) {
+            return None;
+        }
+        let paths = self.tree.entries().iter().map(|entry| entry.path.as_str());
+        Some(names_below(directory, paths))
     }
 }
 

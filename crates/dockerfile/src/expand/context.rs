@@ -1,12 +1,14 @@
 //! The repository's files, and the part of them that a build can see.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use oast_model::document::reader::shorten;
-use oast_model::document::text;
+use oast_model::document::suggest::nearest;
+use oast_model::document::text::TextError;
 use oast_model::pipeline::BuildContext;
 
+use crate::encoding::decode;
 use crate::error::{DockerfileError, InstructionError, InstructionResult, refuse};
 use crate::path::{clean, inside};
 use crate::pattern::{PathPatterns, has_wildcard, matches_name};
@@ -15,6 +17,8 @@ use crate::pattern::{PathPatterns, has_wildcard, matches_name};
 pub const DOCKERFILE_BYTES_MAX: usize = 512 << 10;
 /// The most rules of a `.dockerignore`.
 const RULES_MAX: usize = 2000;
+/// A wildcard that matches more directories than this is not followed into them.
+const MATCHES_MAX: usize = 32;
 
 /// A commit or a working tree. Paths are relative to its root, and have no `.` or `..`.
 pub trait RepositoryFiles {
@@ -24,6 +28,26 @@ pub trait RepositoryFiles {
 
     /// Whether a file or directory may have this path. It may if the path passes through a link.
     fn may_have(&self, path: &str) -> bool;
+
+    /// The names in a directory, or none if they are not known. They serve only warnings and hints.
+    fn names_in(&self, directory: &str) -> Option<Vec<String>>;
+}
+
+/// The names directly inside a directory, among these paths.
+pub fn names_below<'a>(directory: &str, paths: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let names = paths.filter_map(|path| relative_to(directory, path)?.split('/').next());
+    let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+    names.into_iter().map(str::to_owned).collect()
+}
+
+/// A hint that names the existing path of which a missing one is probably a misspelling.
+pub(super) fn similar_path(files: &dyn RepositoryFiles, path: &str) -> Option<String> {
+    let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let names = files.names_in(directory)?;
+    let others = names.iter().map(String::as_str);
+    let meant = nearest(name, others.filter(|other| *other != name))?;
+    let meant = shorten(&inside(directory, meant));
+    Some(format!("did you mean `{meant}`?"))
 }
 
 /// Text files in memory.
@@ -34,6 +58,10 @@ impl RepositoryFiles for BTreeMap<String, String> {
 
     fn may_have(&self, path: &str) -> bool {
         self.keys().any(|file| relative_to(path, file).is_some())
+    }
+
+    fn names_in(&self, directory: &str) -> Option<Vec<String>> {
+        Some(names_below(directory, self.keys().map(String::as_str)))
     }
 }
 
@@ -47,6 +75,10 @@ impl RepositoryFiles for LoneDockerfile<'_> {
 
     fn may_have(&self, _: &str) -> bool {
         true
+    }
+
+    fn names_in(&self, _: &str) -> Option<Vec<String>> {
+        None
     }
 }
 
@@ -62,18 +94,26 @@ pub(super) fn read_text(
     files: &dyn RepositoryFiles,
     path: &str,
 ) -> Result<Option<String>, DockerfileError> {
-    let decoded = files.read(path).and_then(|bytes| match bytes {
-        Some(bytes) if bytes.len() > DOCKERFILE_BYTES_MAX => {
-            Err(format!("it has more than {DOCKERFILE_BYTES_MAX} bytes"))
-        }
-        bytes => bytes
-            .map(text::decode)
-            .transpose()
-            .map_err(|why| why.to_string()),
-    });
-    decoded.map_err(|why| {
-        let message = format!("the file cannot be read: {why}");
+    let unreadable = |why: String| {
+        let message = format!("{} cannot be read: {why}", shorten(path));
         InstructionError::new(message, "commit it as a small text file").at(path, 1)
+    };
+    let Some(bytes) = files.read(path).map_err(unreadable)? else {
+        return Ok(None);
+    };
+    if bytes.len() > DOCKERFILE_BYTES_MAX {
+        let why = format!("it has more than {DOCKERFILE_BYTES_MAX} bytes");
+        return Err(unreadable(why));
+    }
+    decode(&bytes).map(Some).map_err(|why| match why {
+        TextError::Byte { line, column, byte } => {
+            let path_shown = shorten(path);
+            let message =
+                format!("{path_shown} is not UTF-8: column {column} has the byte 0x{byte:02x}");
+            let line = u32::try_from(line).unwrap_or(1);
+            InstructionError::new(message, "save the file as UTF-8").at(path, line)
+        }
+        other => unreadable(other.to_string()),
     })
 }
 
@@ -128,6 +168,33 @@ impl LoadedContext {
         Ok(())
     }
 
+    /// Whether a source has a wildcard, and is certain to match nothing.
+    pub(super) fn matches_nothing(&self, files: &dyn RepositoryFiles, source: &str) -> bool {
+        let is_literal = !source.contains(['$', '"', '\'', '\\', '`']) && !source.contains("**");
+        if !has_wildcard(source) || !is_literal {
+            return false;
+        }
+        let mut found = vec![self.stored.folder.clone()];
+        for pattern in clean(source).split('/') {
+            let mut next = Vec::new();
+            for directory in &found {
+                let Some(names) = files.names_in(directory) else {
+                    return false;
+                };
+                let names = names.iter().filter(|name| matches_name(pattern, name));
+                next.extend(names.map(|name| inside(directory, name)));
+            }
+            if next.len() > MATCHES_MAX {
+                return false;
+            }
+            found = next;
+        }
+        let is_ignored = |path: &String| {
+            relative_to(&self.stored.folder, path).is_some_and(|path| self.patterns.matches(path))
+        };
+        found.is_empty() || (!self.patterns.has_exceptions() && found.iter().all(is_ignored))
+    }
+
     /// Fails if a source is certain to be missing, so that the run ends before any step.
     pub(super) fn check_source(
         &self,
@@ -140,8 +207,13 @@ impl LoadedContext {
         let (shown, path) = (shorten(source), inside(&self.stored.folder, source));
         if !path.is_empty() && !files.may_have(&path) {
             let hint = match files.may_have(&clean(source)) {
-                true => "it is at the top of the repository: set `dockerfile.context` to `.`",
-                false => "commit it, or create it with RUN",
+                true => {
+                    "it is at the top of the repository: set `dockerfile.context` to `.`".to_owned()
+                }
+                false => match similar_path(files, &path) {
+                    Some(similar) => format!("{similar} If not, commit it"),
+                    None => "commit it, or create it with RUN".to_owned(),
+                },
             };
             let message = format!(
                 "`{shown}` is not in the context: there is no {}",

@@ -87,7 +87,10 @@ impl<'a> StageExpander<'a> {
                 stage.from = BaseImage::Stage(self.need(parent));
                 instructions.extend(self.triggers(parent));
             }
-            Ok(NamedBase::Other(base)) => stage.from = *base,
+            Ok(NamedBase::Other(base)) => {
+                self.warn_of_unknown_stage(&parsed.from.image, &base, index, parsed.header.line);
+                stage.from = *base;
+            }
             Err(error) => self.report(error, parsed.header.line),
         }
         instructions.extend(parsed.instructions.iter().cloned());
@@ -100,7 +103,10 @@ impl<'a> StageExpander<'a> {
         }
         for placed in &instructions {
             match self.step(index, placed) {
-                Ok(step) => stage.steps.push(step),
+                Ok(step) => {
+                    self.warn_of_instruction(placed);
+                    stage.steps.push(step);
+                }
                 Err(error) => self.report(error, placed.source.line),
             }
             if self.is_too_large() {
@@ -204,6 +210,7 @@ impl<'a> StageExpander<'a> {
             NamedBase::Own(own) => return Ok(self.need(own)),
             NamedBase::Other(base) => *base,
         };
+        self.warn_of_unknown_stage(name, &base, index, line);
         if let BaseImage::Stage(stage) = base {
             return Ok(stage);
         }

@@ -4,7 +4,10 @@ use super::{MULTI_STAGE, base_config, expanded};
 use crate::{DockerfileError, check, fuzz, lower};
 
 /// One instruction, and a part of its error.
-const INSTRUCTIONS: [(&str, &str); 44] = [
+const INSTRUCTIONS: [(&str, &str); 47] = [
+    ("&& make", "end that line with `\\`"),
+    ("cd /app", "end that line with `\\`"),
+    ("COPY A.txt /", "did you mean `a.txt`?"),
     ("COYP a.txt /", "did you mean `COPY`?"),
     ("RUN", "RUN has no arguments"),
     ("RUN []", "RUN has no command"),
@@ -95,6 +98,8 @@ fn a_file_that_does_not_fit_its_options_is_refused() {
             "FROM a",
             "oast.yaml:8: the repository has no directory",
         ),
+        ("path: dockerfile", "", "did you mean `Dockerfile`?"),
+        ("target: prod", "FROM a", "`FROM IMAGE AS prod`"),
         ("target: bild", "FROM a AS build", "did you mean `build`?"),
         (
             "context: api",
@@ -148,6 +153,38 @@ fn options_without_an_effect_are_warnings() {
 }
 
 #[test]
+fn an_instruction_that_is_probably_a_mistake_is_a_warning() {
+    for (instruction, expected) in [
+        ("COPY --from=bulder /a /b /c/", "did you mean `builder`?"),
+        ("RUN --mount=from=tools,target=/a a", "`AS tools`"),
+        ("FROM bulder", "did you mean `builder`?"),
+        ("COPY --from=bulder:1 /a /", ""),
+        ("FROM nginx", ""),
+        ("COPY *.nope src/*.h /x/", "matches nothing"),
+        ("COPY docs/*.md /x/", "matches nothing"),
+        ("COPY a.txt *.nope /x/", ""),
+        ("COPY s*/*.c /x/", ""),
+        ("CMD ['python', 'app.py']", "not valid JSON"),
+        ("ENTRYPOINT [ \"a\", \"b\", ]", "not valid JSON"),
+        ("HEALTHCHECK CMD [ 'a' ]", "not valid JSON"),
+        ("RUN [make, all]", "not valid JSON"),
+        ("RUN [ \"$A\" = b ] || [[ -f c ]]", ""),
+    ] {
+        let file = format!("FROM node AS builder\nFROM node\n{instruction}\n");
+        let files = [("Dockerfile", file.as_str()), (".dockerignore", "docs\n")];
+        let expansion = expanded("dockerfile: Dockerfile", &files).1;
+        assert_eq!(expansion.errors, [], "{instruction}");
+        let warnings = texts(&expansion.warnings);
+        let is_expected =
+            |one: &String| one.starts_with("Dockerfile:3: ") && one.contains(expected);
+        assert!(
+            warnings.len() == usize::from(!expected.is_empty()) && warnings.iter().all(is_expected),
+            "{instruction}: {warnings:?}"
+        );
+    }
+}
+
+#[test]
 fn what_depends_on_the_base_is_refused_when_the_bake_starts() {
     let doubling = format!("FROM node\nENV A=a\n{}", "ENV A=$A$A\n".repeat(64));
     for (file, expected) in [
@@ -176,7 +213,7 @@ fn what_depends_on_the_base_is_refused_when_the_bake_starts() {
 fn a_lone_file_is_checked_without_its_context_and_secrets() {
     let file =
         "FROM node\nCOPY none /\nRUN --mount=type=secret,id=t,required a\nEXPOSE x\nEXPOSE y\n";
-    let errors = check("api/Containerfile", file);
+    let errors = check("api/Containerfile", file).errors;
     let places: Vec<String> = errors
         .iter()
         .map(|one| format!("{}:{}", one.file, one.line))
