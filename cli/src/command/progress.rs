@@ -98,6 +98,7 @@ impl ProgressPrinter {
             let of = format!("[{place}/{last}] {}", plain(&step.title));
             match step.phase.as_str() {
                 "running" => note(format!("  > {of}")),
+                "done" if step.is_setting => note(format!("  {}  {of}", phase("done"))),
                 "done" if step.cached => note(format!("  {}  {of} (cached)", phase("done"))),
                 "done" => note(format!(
                     "  {}  {of} ({})",

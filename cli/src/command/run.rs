@@ -592,6 +592,7 @@ fn detail(run: &v1::Run) -> String {
             let ended = !matches!(step.phase.as_str(), "pending" | "running");
             let (word, note) = match (step.phase.as_str(), step.cached) {
                 ("pending", _) if task.ended_at_ms > 0 => ("not run", String::new()),
+                ("done", _) if step.is_setting => ("done", String::new()),
                 ("done", true) => ("done", "(cached)".to_owned()),
                 (phase, _) if ended => (phase, span(step.took_ms)),
                 (phase, _) => (phase, String::new()),
@@ -602,6 +603,9 @@ fn detail(run: &v1::Run) -> String {
                 plain(&step.title)
             );
             text.push_str(line.trim_end());
+            if !step.place.is_empty() {
+                let _ = write!(text, " [{}]", plain(&step.place));
+            }
             text.push('\n');
             if !step.reason.is_empty() {
                 let error = excerpt::error_line(&run.details).map(str::trim);

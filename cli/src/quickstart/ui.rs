@@ -193,7 +193,9 @@ impl RunTeller {
 }
 
 fn step_line(step: &Step) -> String {
-    if step.cached {
+    if step.is_setting {
+        format!("✔ {}", step.title)
+    } else if step.cached {
         format!("✔ {} (cached)", step.title)
     } else {
         format!(

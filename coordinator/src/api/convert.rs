@@ -9,6 +9,7 @@ use oast_model::ledger::{
     Ledger, OperatorStamp, PolicyUse, Rollout, RolloutHook, RolloutRecord, Run, RunRecord,
     StageKind, StageState, VersionSource,
 };
+use oast_model::pipeline::{BakeSpec, StepAction};
 use oast_model::resource::FleetPolicy;
 use oast_model::rollout::{RolloutWait, WaitContext, instance_names};
 use oast_model::schedule::{self, SchedulableWorker, SchedulingRules};
@@ -17,7 +18,7 @@ pub(super) use oast_model::status::{
     rollout_phase_name as rollout_phase, run_phase_name as run_phase,
 };
 use oast_model::task::{
-    AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskPhase,
+    AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskPhase,
 };
 use oast_model::time::Timestamp;
 use oast_proto::v1;
@@ -69,7 +70,7 @@ pub(super) fn run_with<'a>(
         details: run.details.clone(),
         tasks: tasks
             .into_iter()
-            .map(|record| task(record, scheduler))
+            .map(|record| task(run, record, scheduler))
             .collect(),
         version: optional(run.version()),
         rollouts: run.rollouts.iter().map(ToString::to_string).collect(),
@@ -115,7 +116,7 @@ fn pending_stages(run: &Run) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-fn task(task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1::Task {
+fn task(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1::Task {
     let phase = match &task.phase {
         TaskPhase::Ready { .. } => "waiting",
         TaskPhase::Leased { .. } => "running",
@@ -138,7 +139,30 @@ fn task(task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1::Task {
         created_at_ms: task.created_at.as_millis(),
         ended_at_ms: task.ended_at.map_or(0, Timestamp::as_millis),
         attempts: task.attempts.iter().map(attempt).collect(),
-        steps: task.steps.iter().map(|one| step(one, task)).collect(),
+        steps: steps(run, task),
+    }
+}
+
+/// A task's steps, with what only the pipeline says about those of a bake.
+fn steps(run: &Run, task: &Task) -> Vec<v1::Step> {
+    let mut steps: Vec<v1::Step> = task.steps.iter().map(|one| step(one, task)).collect();
+    if let Some(pipeline) = &run.pipeline
+        && task.kind == TaskKind::Bake
+    {
+        describe_steps(&pipeline.bake, &mut steps);
+    }
+    steps
+}
+
+fn describe_steps(bake: &BakeSpec, steps: &mut [v1::Step]) {
+    for (number, written) in bake.numbered_steps() {
+        let Some(step) = steps.get_mut(usize::from(number)) else {
+            break;
+        };
+        step.is_setting = written.action.is_setting();
+        if matches!(written.action, StepAction::Instruction(_)) {
+            step.place = written.place().unwrap_or_default();
+        }
     }
 }
 
@@ -582,4 +606,29 @@ fn batch(
 
 fn optional(value: Option<&impl ToString>) -> String {
     value.map(ToString::to_string).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_says_whether_it_is_a_setting_and_where_its_instruction_is() {
+        let text = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
+            steps: [{ workdir: /app }, { run: make }, { run: make }]\n\
+            publish: { image: web, channel: stable }\n";
+        let parsed = oast_model::pipeline::parse("oast.yaml", text);
+        let mut bake = parsed.value.expect("a pipeline").bake;
+        let instruction = oast_model::pipeline::DockerInstruction::new("EXPOSE 80", '\\');
+        bake.steps[2].action = StepAction::Instruction(Box::new(instruction));
+        bake.steps[2].file = Some("Dockerfile".to_owned());
+        let mut steps = vec![v1::Step::default(); 4];
+        describe_steps(&bake, &mut steps);
+        let found = steps.iter().map(|one| (one.is_setting, one.place.as_str()));
+        let last = (true, "line 6 of Dockerfile");
+        assert_eq!(
+            found.collect::<Vec<_>>(),
+            [(false, ""), (true, ""), (false, ""), last]
+        );
+    }
 }

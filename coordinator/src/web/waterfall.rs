@@ -156,7 +156,7 @@ fn task_rows<'r>(task: &'r v1::Task, error: &str, end: u64, rows: &mut Vec<Water
             },
             phase: &step.phase,
             state: (step.phase == "pending" && task.ended_at_ms > 0).then(|| "not run".to_owned()),
-            cached: step.cached,
+            cached: step.cached && !step.is_setting,
             step: true,
             took,
             bars: bar.into_iter().collect(),

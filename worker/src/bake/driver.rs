@@ -406,7 +406,9 @@ impl<'a> BakeDriver<'a> {
         match result.duration {
             None => {
                 self.step_results.with(&["cached"]).inc();
-                attempt.log.engine(number, format!("{title}: known"));
+                let is_setting = self.action(position).is_some_and(StepAction::is_setting);
+                let outcome = if is_setting { "set" } else { "known" };
+                attempt.log.engine(number, format!("{title}: {outcome}"));
             }
             Some(duration) => {
                 let kind = self.action(position).map_or("base", StepAction::key);

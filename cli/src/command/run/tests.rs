@@ -69,6 +69,14 @@ fn a_run_is_shown_with_its_steps_and_second_attempts() {
                     phase: "pending".into(),
                     ..Default::default()
                 },
+                v1::Step {
+                    title: "EXPOSE 80".into(),
+                    phase: "done".into(),
+                    cached: true,
+                    is_setting: true,
+                    place: "line 4 of Dockerfile".into(),
+                    ..Default::default()
+                },
             ],
             ..Default::default()
         }],
@@ -83,6 +91,7 @@ fn a_run_is_shown_with_its_steps_and_second_attempts() {
         "done  base (cached)",
         "failed  run: false 2.1s\n       step 1 (run: false) ended with exit code 1\n       error: it is false",
         " 2 . not run  site",
+        "done  EXPOSE 80 [line 4 of Dockerfile]\n",
     ] {
         assert!(text.contains(line), "{line} in\n{text}");
     }
