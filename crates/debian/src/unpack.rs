@@ -91,7 +91,8 @@ pub struct DebUnpacker<'a> {
 /// Size of one copy into a file.
 const COPY_BYTES: usize = 128 << 10;
 /// Added to the scheduling priority of the unpacking threads, which Linux keeps per thread.
-const BULK_NICENESS: i32 = 10;
+/// It halves their share of a busy core; more would starve them on a busy worker.
+const BULK_NICENESS: i32 = 3;
 
 impl DebUnpacker<'_> {
     /// Unpacks all packages; the result is in the order of `sources`.

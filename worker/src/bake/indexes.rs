@@ -35,7 +35,7 @@ pub struct IndexedLayer {
 
 /// Hashes files of one layer. Asking in the order of paths reads each chunk once.
 #[derive(Debug)]
-pub struct FileHasher<'a> {
+pub struct LayerFileHasher<'a> {
     store: &'a ArtifactStore,
     layer: &'a IndexedLayer,
     data: Option<BlobReader>,
@@ -84,10 +84,10 @@ impl LayerIndexes {
     }
 }
 
-impl<'a> FileHasher<'a> {
+impl<'a> LayerFileHasher<'a> {
     /// Reads nothing until a digest is missing.
     pub const fn new(store: &'a ArtifactStore, layer: &'a IndexedLayer) -> Self {
-        FileHasher {
+        LayerFileHasher {
             store,
             layer,
             data: None,

@@ -129,7 +129,7 @@ const BANS: &[BannedPattern] = &[
             // These rename files within unfinished output, and out of the caches.
             "worker/src/bake/cache.rs",
             "crates/disk/src/lru.rs",
-            "worker/src/bake/steps/copy.rs",
+            "worker/src/bake/steps/copy/writer.rs",
         ],
         why: "what others find by its name is a draft::Draft until it is whole: two threads may make the same thing",
     },

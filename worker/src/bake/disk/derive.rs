@@ -189,8 +189,10 @@ impl DiskCache {
         let is_connected = has_history.get() && origin.layers + changes.undo.len() == count;
         let below = &keys[count - 1 - changes.undo.len()..];
         let records = below.iter().zip(&changes.undo);
-        extend_history(history.path(), if is_connected { kept } else { 0 }, records)
-            .and_then(|()| fs::rename(history.path(), history_path(&path)))
+        let kept = if is_connected { kept } else { 0 };
+        history
+            .verify(|file| extend_history(file, kept, records))
+            .and_then(|mut whole| whole.place())
             .map_err(at("write the history of", &path))?;
 
         let mut written = changes.written;

@@ -14,7 +14,7 @@ use oast_model::pipeline::CopyFiles;
 use super::select::{Selection, commit_files, select};
 use super::source::{SourceFiles, SourceNode};
 use super::{CopyError, keeps_owners};
-use crate::bake::indexes::{FileHasher, IndexedLayer};
+use crate::bake::indexes::{IndexedLayer, LayerFileHasher};
 
 /// What a copy takes from the commit.
 #[derive(Debug)]
@@ -59,14 +59,16 @@ pub fn digest_in_layers(
     layers: &[Arc<IndexedLayer>],
 ) -> Result<Digest, CopyError> {
     let files = SourceFiles::of_layers(layers.iter().map(|layer| &*layer.index));
-    let hashers = layers.iter().map(|layer| FileHasher::new(store, layer));
-    let mut hashers: Vec<FileHasher<'_>> = hashers.collect();
+    let hashers = layers
+        .iter()
+        .map(|layer| LayerFileHasher::new(store, layer));
+    let mut hashers: Vec<LayerFileHasher<'_>> = hashers.collect();
     digest(&select(copy, &files)?, &mut hashers, keeps_owners(copy))
 }
 
 fn digest(
     selection: &Selection<'_>,
-    hashers: &mut [FileHasher<'_>],
+    hashers: &mut [LayerFileHasher<'_>],
     has_owners: bool,
 ) -> Result<Digest, CopyError> {
     let mut fields = Fields(blake3::Hasher::new());
