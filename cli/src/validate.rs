@@ -7,6 +7,7 @@
 mod dockerfiles;
 mod references;
 mod sarif;
+mod sources;
 
 use std::io::{IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
@@ -71,6 +72,7 @@ pub struct ValidationReport {
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let mut reports: Vec<ValidationReport> = args.files.iter().map(|file| check(file)).collect();
     references::check(&mut reports);
+    sources::check(&mut reports);
     dockerfiles::check(&mut reports);
     show(&reports, args.output)
 }

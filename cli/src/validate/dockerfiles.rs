@@ -111,12 +111,13 @@ pub(super) fn check(reports: &mut Vec<ValidationReport>) {
 }
 
 /// The pipeline of a run without inputs. A required input could change any option of a Dockerfile.
-fn with_default_inputs(report: &ValidationReport) -> Option<Pipeline> {
+pub(super) fn with_default_inputs(report: &ValidationReport) -> Option<Pipeline> {
     let pipeline = pipeline::parse(&report.file, &report.text).value?;
     pipeline::resolve(&pipeline, &BTreeMap::new()).ok()
 }
 
-/// The nearest directory above a pipeline file that has its first Dockerfile, within the repository.
+/// The top of the repository, as for a push. If only a directory between it and the pipeline file
+/// has the first Dockerfile, it is that one, from which `oast run` would work.
 fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
     let beside = file.parent().unwrap_or(file).to_owned();
     let mut stages = pipeline.bake.stages.iter();
@@ -126,13 +127,14 @@ fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
     let Ok(real) = file.canonicalize() else {
         return beside;
     };
-    let mut top = beside.clone();
+    let (mut top, mut nearest) = (beside.clone(), None);
     for directory in real.ancestors().skip(1) {
-        if directory.join(&build.path).is_file() {
-            return top;
+        let is_top = directory.join(".git").exists();
+        if directory.join(&build.path).is_file() && (is_top || nearest.is_none()) {
+            nearest = Some(top.clone());
         }
-        if directory.join(".git").exists() {
-            break;
+        if is_top {
+            return nearest.unwrap_or(top);
         }
         if top.file_name().is_some() {
             top.pop();
@@ -140,7 +142,7 @@ fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
             top.push("..");
         }
     }
-    beside
+    nearest.unwrap_or(beside)
 }
 
 /// The report of a file, which is added if there is none.

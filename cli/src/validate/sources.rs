@@ -1,0 +1,155 @@
+//! Warns of paths in a pipeline that a push would not find in the repository.
+//!
+//! These are not errors: `oast run` can upload another directory than the top, and a file may be
+//! created just before a run.
+
+use std::path::Path;
+
+use oast_model::document::reader::shorten;
+use oast_model::document::rules::{glob_base, glob_matches, has_wildcard};
+use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity};
+use oast_model::pipeline::{CopySource, Pipeline, StepAction};
+
+use super::ValidationReport;
+use super::dockerfiles::with_default_inputs;
+use crate::checkout::CheckoutPlace;
+
+/// A glob is assumed to match if this many directory entries do not settle it.
+const ENTRIES_MAX: usize = 50_000;
+
+/// Adds the warnings to the reports of valid pipelines that are in a repository.
+pub(super) fn check(reports: &mut [ValidationReport]) {
+    for report in reports.iter_mut().filter(|one| one.kind == "pipeline") {
+        let file = Path::new(&report.file);
+        let directory = file.parent().filter(|_| file.is_file());
+        let Some(place) = directory.and_then(CheckoutPlace::of) else {
+            continue;
+        };
+        if let Some(pipeline) = with_default_inputs(report) {
+            let problems = missing_paths(report, &pipeline, &place);
+            report.problems.extend(problems);
+        }
+    }
+}
+
+fn missing_paths(
+    report: &ValidationReport,
+    pipeline: &Pipeline,
+    place: &CheckoutPlace,
+) -> Vec<Diagnostic> {
+    let beside = place.top.join(&place.prefix);
+    let mut wanted: Vec<(u32, &str)> = Vec::new();
+    let stages = pipeline.bake.stages.iter();
+    for build in stages.filter_map(|stage| stage.dockerfile.as_ref()) {
+        // A Dockerfile that is nowhere is an error of its own.
+        let mut directories = beside.ancestors().take_while(|one| *one != place.top);
+        if directories.any(|directory| directory.join(&build.path).is_file()) {
+            wanted.push((build.line, build.path.as_str()));
+        }
+    }
+    for step in pipeline.bake.all_steps() {
+        if let StepAction::Copy(copy) = &step.action
+            && copy.source == CopySource::Commit
+        {
+            wanted.extend(copy.paths().iter().map(|path| (step.line, path.as_str())));
+        }
+    }
+    wanted.retain(|(_, path)| !selects_something(&place.top, path));
+    let warnings = wanted.into_iter().map(|(line, path)| {
+        let shown = shorten(path);
+        let hint = match selects_something(&beside, path) {
+            true => format!(
+                "a push reads paths from the top of the repository: write `{}{shown}`",
+                place.prefix
+            ),
+            false => "correct the path, which starts at the top of the repository".to_owned(),
+        };
+        let problem = oast_dockerfile::DockerfileError {
+            file: report.file.clone(),
+            line,
+            message: format!("`{shown}` matches nothing in the repository"),
+            hint,
+        };
+        Diagnostic {
+            code: DiagnosticCode::Path,
+            ..problem.diagnostic(DiagnosticSeverity::Warning, &report.text)
+        }
+    });
+    warnings.collect()
+}
+
+/// Whether a path or a glob of `copy` may select something below a directory.
+fn selects_something(top: &Path, path: &str) -> bool {
+    if top.join(path).symlink_metadata().is_ok() {
+        return true;
+    }
+    if !has_wildcard(path) {
+        return false;
+    }
+    let base = glob_base(path);
+    let glob = path[base.len()..].trim_matches('/');
+    let depth = (!glob.contains("**")).then(|| glob.matches('/').count());
+    let (mut pending, mut seen) = (vec![String::new()], 0);
+    while let Some(directory) = pending.pop() {
+        let entries = std::fs::read_dir(top.join(base).join(&directory));
+        for entry in entries.into_iter().flatten().flatten() {
+            let found = format!("{directory}{}", entry.file_name().to_string_lossy());
+            if entry.file_name() == ".git" {
+                continue;
+            }
+            seen += 1;
+            if seen > ENTRIES_MAX || glob_matches(glob, &found) {
+                return true;
+            }
+            let may_descend = depth.is_none_or(|depth| found.matches('/').count() < depth);
+            if may_descend && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.push(found + "/");
+            }
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn paths_are_read_from_the_top_of_the_repository() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let top = folder.path();
+        for directory in [".git", "vote/src"] {
+            fs::create_dir_all(top.join(directory)).expect("mkdir");
+        }
+        let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
+            stages: { web: { dockerfile: Dockerfile } }\n  steps:\n    \
+            - copy: { from: [vote/src, \"**/*.py\", \"v*/src/a.p?\"], to: /a/ }\n    \
+            - copy: { from: \"src/*.py\", to: /b }\n    \
+            - copy: { from: \"*.nope\", to: /c }\n\
+            publish: { image: web, channel: stable }\n";
+        for (path, text) in [
+            ("vote/oast.yaml", pipeline),
+            ("vote/Dockerfile", "FROM a\n"),
+            ("vote/src/a.py", ""),
+        ] {
+            fs::write(top.join(path), text).expect("write");
+        }
+        let mut reports = [super::super::check(&top.join("vote/oast.yaml"))];
+        reports[0].problems.clear();
+        check(&mut reports);
+        let problems = &reports[0].problems;
+        let expected = [
+            (6, "write `vote/Dockerfile`"),
+            (9, "write `vote/src/*.py`"),
+            (10, "correct the path"),
+        ];
+        assert_eq!(problems.len(), expected.len(), "{problems:?}");
+        for (problem, (line, hint)) in problems.iter().zip(expected) {
+            assert_eq!(problem.place.line, line);
+            let found = problem.hint.as_deref().unwrap_or_default();
+            assert!(found.contains(hint), "{found}");
+        }
+    }
+}
