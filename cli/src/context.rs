@@ -179,6 +179,18 @@ impl ConnectArgs {
         })
     }
 
+    /// The URL of the first configured member, such as `https://farm.example.com:7443`.
+    pub fn first_url(&self) -> Option<String> {
+        let entry = self.entry().ok()?;
+        let address = entry.addresses.first()?.trim_end_matches('/');
+        let has_ca = entry.ca.is_some() || self.ca.is_some() || process_env("OAST_CA").is_some();
+        Some(match (address.contains("://"), has_ca) {
+            (true, _) => address.to_owned(),
+            (false, true) => format!("https://{address}"),
+            (false, false) => format!("http://{address}"),
+        })
+    }
+
     fn entry(&self) -> anyhow::Result<ContextEntry> {
         let mut entry = self.selected_context()?;
         let addresses = if self.addr.is_empty() {

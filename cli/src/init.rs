@@ -7,6 +7,7 @@
 
 mod documents;
 mod editor;
+mod pin;
 mod port;
 mod procfile;
 mod project;
@@ -23,12 +24,13 @@ use oast_daemon::exit::ProcessExit;
 use oast_model::names::{PipelineName, TeamName};
 use oast_model::pipeline::PIPELINE_PATH;
 
+use crate::checkout::CheckoutPlace;
 use crate::context::ConnectArgs;
 use crate::schema::SchemaKind;
 use documents::{InitTarget, head};
 use editor::{PIPELINE_SCHEMA, RESOURCE_SCHEMA, SCHEMA_IGNORE_FILE};
 use project::ProjectKind;
-use recipe::{DebianRelease, FARM_PATH};
+use recipe::{DebianRelease, FARM_PATH, shell_word};
 use repository::RepositoryFiles;
 
 /// Create a pipeline and a local fleet for a repository
@@ -87,6 +89,8 @@ struct InitReport {
 struct InitDraft {
     pipeline: String,
     farm: Option<String>,
+    /// The arguments with which `oast run` runs the pipeline from its directory.
+    run_arguments: Vec<String>,
     advice: Vec<String>,
 }
 
@@ -117,43 +121,83 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
         None => default_team()?,
     };
     let files = RepositoryFiles::new(folder);
+    let place = CheckoutPlace::of(folder);
+    let (top, prefix) = match &place {
+        Some(place) => (place.top.as_path(), place.prefix.as_str()),
+        None => (folder, ""),
+    };
+    let branch = RepositoryFiles::new(top).text(".git/HEAD");
     let target = InitTarget {
+        prefix,
         name: &name,
         team: team.as_str(),
-        has_master_branch: files.text(".git/HEAD").trim() == "ref: refs/heads/master",
+        has_master_branch: branch.trim() == "ref: refs/heads/master",
         release: args.base.unwrap_or_else(DebianRelease::of_host),
         listen: args.listen,
     };
+    let own_path = format!("{prefix}{PIPELINE_PATH}");
+    let below_top = (!prefix.is_empty()).then(|| {
+        format!(
+            "Note: this is not the top of the Git repository. A push needs `path: {own_path}` in \
+             the farm's repository, and reads the pipeline's paths from the top."
+        )
+    });
     if let Some(template) = &args.from_packer {
+        let next = format!(
+            "Next: `oast packer explain {}` says what each of its steps is here.",
+            template.display()
+        );
         return Ok(InitDraft {
             pipeline: templated(&target, folder, template)?,
             farm: None,
-            advice: vec![format!(
-                "Next: `oast packer explain {}` says what each of its steps is here.",
-                template.display()
-            )],
+            run_arguments: Vec::new(),
+            advice: below_top.into_iter().chain([next]).collect(),
         });
     }
     let (recipe, mut advice) = project::detect(&files, target.release, args.project)?;
     let Some(recipe) = recipe else {
+        advice.extend(below_top);
         advice.push(format!("Next: edit {PIPELINE_PATH}, then `oast validate`."));
         return Ok(InitDraft {
             pipeline: starter(&target),
             farm: None,
+            run_arguments: Vec::new(),
             advice,
         });
     };
-    advice.push(format!(
-        "\nNext:\n  git add . && git commit -m \"Add a pipeline\"\n  oast apply -f {FARM_PATH}\n  \
-         oast run   # or push to the farm's repository, /git/{team}/{name}.git"
-    ));
+    let mut run_arguments = Vec::new();
+    if !prefix.is_empty() {
+        advice.push(format!(
+            "Note: the paths in {PIPELINE_PATH} start at the top of the Git repository, with {prefix}."
+        ));
+        let up = vec![".."; prefix.matches('/').count()].join("/");
+        run_arguments = vec!["--dir".to_owned(), up, "-f".to_owned(), own_path];
+    }
+    let farm_url = ConnectArgs::default().first_url();
+    advice.push(next_steps(&target, farm_url.as_deref(), &run_arguments));
     let serves = |_| format!("The service then answers at http://{}/.", args.listen);
     advice.extend(recipe.port.map(serves));
     Ok(InitDraft {
         pipeline: documents::pipeline(&target, &recipe),
         farm: Some(documents::farm(&target, &recipe)),
+        run_arguments,
         advice,
     })
+}
+
+/// The commands that deploy the new pipeline.
+fn next_steps(target: &InitTarget<'_>, farm_url: Option<&str>, run_arguments: &[String]) -> String {
+    let farm_url = farm_url.and_then(|url| url.split_once("://"));
+    let (scheme, host) = farm_url.unwrap_or(("https", "FARM"));
+    let (team, name) = (target.team, target.name);
+    let mut run = vec!["oast run".to_owned()];
+    run.extend(run_arguments.iter().map(|word| shell_word(word)));
+    format!(
+        "\nNext:\n  git add . && git commit -m \"Add a pipeline\"\n  oast apply -f {FARM_PATH}\n  {}\n\
+         Or push instead of the last command, with your token in TOKEN:\n  \
+         git push \"{scheme}://you:$TOKEN@{host}/git/{team}/{name}.git\" HEAD:main",
+        run.join(" ")
+    )
 }
 
 fn write_all(args: &Args) -> anyhow::Result<InitReport> {
@@ -166,6 +210,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
     // A fleet for our pipeline would not suit the user's own.
     if compare(&folder.join(PIPELINE_PATH), &draft.pipeline) == Some(FileOutcome::Different("")) {
         draft.farm = None;
+        draft.run_arguments.clear();
         if args.from_packer.is_none() {
             draft.advice = vec![format!(
                 "Next: `oast validate`. For a new pipeline, delete {PIPELINE_PATH} first."
@@ -200,7 +245,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
         ),
         (
             ".vscode/tasks.json",
-            editor::tasks(),
+            editor::tasks(&draft.run_arguments),
             "`oast validate -o compact` finds the problems",
         ),
     ];

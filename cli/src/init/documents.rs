@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 
+use oast_model::pipeline::PIPELINE_PATH;
+
 use super::editor::PIPELINE_SCHEMA;
 use super::recipe::{
-    AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, list, scalar,
+    AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, RecipeStep, list, scalar,
 };
 
 /// The stage in which services run that do not run in the image itself.
@@ -16,6 +18,8 @@ const MAX_NAME: usize = 63;
 pub(super) struct InitTarget<'a> {
     pub(super) name: &'a str,
     pub(super) team: &'a str,
+    /// The project's directory in its Git repository, with a final slash. It is empty at the top.
+    pub(super) prefix: &'a str,
     pub(super) has_master_branch: bool,
     pub(super) release: DebianRelease,
     pub(super) listen: SocketAddr,
@@ -43,7 +47,7 @@ pub(super) fn head(target: &InitTarget<'_>) -> String {
 }
 
 pub(super) fn pipeline(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
-    let (head, bake, app) = (head(target), bake(target.release, recipe), app(recipe));
+    let (head, bake, app) = (head(target), bake(target, recipe), app(recipe));
     let (name, fleet) = (scalar(target.name), target.fleet());
     format!(
         "{head}bake:
@@ -67,18 +71,21 @@ fn indented(lines: &[String]) -> String {
     lines.flat_map(|line| ["  ", line, "\n"]).collect()
 }
 
-fn stage_keys(release: DebianRelease, stage: &RecipeStage) -> Vec<String> {
+fn stage_keys(target: &InitTarget<'_>, stage: &RecipeStage) -> Vec<String> {
+    let prefix = target.prefix;
     let mut lines = vec![match &stage.from {
-        RecipeBase::Debian => format!("from: {}", release.name()),
+        RecipeBase::Debian => format!("from: {}", target.release.name()),
         RecipeBase::Registry(image) => format!("from: {{ registry: {} }}", scalar(image)),
         RecipeBase::Stage(name) => format!("from: {{ stage: {name} }}"),
-        RecipeBase::Dockerfile(path) => format!("dockerfile: {path}"),
+        RecipeBase::Dockerfile(path) => {
+            format!("dockerfile: {}", scalar(&format!("{prefix}{path}")))
+        }
     }];
     if !stage.packages.is_empty() {
         lines.push(format!("packages: {}", list(&stage.packages)));
     }
     if !stage.steps.is_empty() {
-        let item = |step: &String| format!("- {}", step.replace('\n', "\n  "));
+        let item = |step: &RecipeStep| format!("- {}", step.yaml(prefix).replace('\n', "\n  "));
         let steps: Vec<String> = stage.steps.iter().map(item).collect();
         lines.push(format!("steps:\n{}", indented(&steps)));
     }
@@ -89,7 +96,7 @@ fn is_container(recipe: &AppRecipe) -> bool {
     !matches!(recipe.runtime.from, RecipeBase::Debian)
 }
 
-fn bake(release: DebianRelease, recipe: &AppRecipe) -> String {
+fn bake(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
     let (mut stages, mut runtime) = (recipe.stages.clone(), recipe.runtime.clone());
     let mut image = RecipeStage::with_tools(None, &[]);
     if is_container(recipe) {
@@ -108,13 +115,13 @@ fn bake(release: DebianRelease, recipe: &AppRecipe) -> String {
     }
     let stages = stages.iter();
     let stages: Vec<String> = stages
-        .map(|(name, stage)| format!("{name}:\n{}", indented(&stage_keys(release, stage))))
+        .map(|(name, stage)| format!("{name}:\n{}", indented(&stage_keys(target, stage))))
         .collect();
     let mut lines = Vec::new();
     if !stages.is_empty() {
         lines.push(format!("stages:\n{}", indented(&stages)));
     }
-    lines.extend(stage_keys(release, &image));
+    lines.extend(stage_keys(target, &image));
     indented(&lines)
 }
 
@@ -144,6 +151,10 @@ fn app(recipe: &AppRecipe) -> String {
 pub(super) fn farm(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
     let (name, team, fleet) = (scalar(target.name), scalar(target.team), target.fleet());
     let url = scalar(&format!("farm:{}", target.name));
+    let path = match target.prefix {
+        "" => String::new(),
+        prefix => format!(", path: {}", scalar(&format!("{prefix}{PIPELINE_PATH}"))),
+    };
     let mut keys = Vec::new();
     if let Some(port) = recipe.port {
         keys.push(format!("listen: {}", scalar(&target.listen.to_string())));
@@ -164,7 +175,7 @@ pub(super) fn farm(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
         "apiVersion: oast/v1
 kind: Repository
 name: {name}
-spec: {{ team: {team}, url: {url} }}
+spec: {{ team: {team}, url: {url}{path} }}
 ---
 # The commented lines connect a database on the local cloud's host.
 apiVersion: oast/v1

@@ -26,7 +26,8 @@ pub(super) fn extensions() -> String {
 
 /// An editor task that validates the pipeline and lists the problems, without needing an Oast
 /// extension.
-pub(super) fn tasks() -> String {
+pub(super) fn tasks(run_arguments: &[String]) -> String {
+    let run = [&["run".to_owned()], run_arguments].concat();
     let pattern = serde_json::json!({
         "regexp": "^(.+?):(\\d+):(\\d+): (error|warning)\\[([^\\]]+)\\]: (.*)$",
         "file": 1, "line": 2, "column": 3, "severity": 4, "code": 5, "message": 6,
@@ -50,7 +51,7 @@ pub(super) fn tasks() -> String {
                 "label": "oast: run",
                 "type": "process",
                 "command": "oast",
-                "args": ["run"],
+                "args": run,
                 // This task prints errors in human-readable form. The check before it has already
                 // added them to the problem list.
                 "dependsOn": CHECK,

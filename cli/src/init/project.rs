@@ -40,6 +40,25 @@ impl ProjectKind {
         }
     }
 
+    /// Why a project of this kind can need a registry image, after the name of the base.
+    fn lack(self, release: DebianRelease) -> String {
+        let (tool, requirement) = match self {
+            ProjectKind::Go => (release.pick("Go 1.19", "Go 1.24"), "go.mod"),
+            ProjectKind::Maven => (release.pick("Java 17", "Java 21"), "pom.xml"),
+            ProjectKind::Python => (
+                release.pick("Python 3.11", "Python 3.13"),
+                "the project or a dependency",
+            ),
+            ProjectKind::Node => (
+                release.pick("Node.js 18", "Node.js 20"),
+                "the project or a dependency",
+            ),
+            ProjectKind::Gradle => return "has no Gradle or Java that suits the build".to_owned(),
+            ProjectKind::Dockerfile | ProjectKind::Php => return "lacks the tools".to_owned(),
+        };
+        format!("has {tool}, and {requirement} asks for another version")
+    }
+
     /// The recipe, or why the repository has no service of this kind.
     fn recipe(self, files: &RepositoryFiles, release: DebianRelease) -> Result<AppRecipe, String> {
         match self {
@@ -90,6 +109,14 @@ pub(super) fn detect(
                     "Found {marker}, and a service{}.",
                     port.unwrap_or_default()
                 ));
+                let images = recipe.registry_images().join(" and ");
+                if !images.is_empty() {
+                    advice.push(format!(
+                        "Note: {} {}, so the pipeline uses {images}. Workers must reach Docker Hub or a mirror.",
+                        release.name(),
+                        kind.lack(release)
+                    ));
+                }
                 advice.extend(recipe.notes.iter().map(|note| format!("Note: {note}.")));
                 found = Some(recipe);
             }
@@ -97,5 +124,44 @@ pub(super) fn detect(
             Err(reason) => advice.push(format!("Note: {marker} was not used: {reason}.")),
         }
     }
+    if found.is_none() {
+        if advice.is_empty() {
+            advice.push(
+                "Note: this directory has no Dockerfile, and no PHP, Java, Go, Python or Node.js project."
+                    .to_owned(),
+            );
+        }
+        advice.extend(projects_below(files));
+    }
     Ok((found, advice))
+}
+
+/// A note that names the projects in subdirectories, each with the file that shows it.
+fn projects_below(files: &RepositoryFiles) -> Option<String> {
+    const SHOWN: usize = 8;
+    let kinds = ProjectKind::value_variants().iter();
+    let markers: Vec<&str> = kinds.flat_map(|kind| kind.markers()).copied().collect();
+    let (mut directories, mut found) = (Vec::<String>::new(), Vec::new());
+    for path in files.sources(&markers) {
+        let Some((directory, _)) = path.rsplit_once('/') else {
+            continue;
+        };
+        let directory = format!("{directory}/");
+        if directories.iter().any(|known| directory.starts_with(known)) {
+            continue;
+        }
+        let mut paths = markers.iter().map(|name| format!("{directory}{name}"));
+        if let Some(marker) = paths.find(|marker| files.has(marker)) {
+            found.push(marker.escape_debug().to_string());
+            directories.push(directory);
+        }
+    }
+    let more = if found.len() > SHOWN { " and more" } else { "" };
+    found.truncate(SHOWN);
+    (!found.is_empty()).then(|| {
+        format!(
+            "Note: subdirectories have projects: {}{more}. Run `oast init` in one of them.",
+            found.join(", ")
+        )
+    })
 }

@@ -54,8 +54,36 @@ pub(super) enum RecipeBase {
 pub(super) struct RecipeStage {
     pub(super) from: RecipeBase,
     pub(super) packages: Vec<String>,
-    /// Each step as YAML, without its dash.
-    pub(super) steps: Vec<String>,
+    pub(super) steps: Vec<RecipeStep>,
+}
+
+/// A step. Those that read the project depend on its place in the repository.
+#[derive(Clone, Debug)]
+pub(super) enum RecipeStep {
+    Yaml(String),
+    /// Copies these files of the project to /app.
+    Files(Vec<String>),
+    /// Copies the project to /app, with these further keys.
+    Source(String),
+}
+
+impl RecipeStep {
+    /// The step without its dash. `prefix` is the project's directory, with a final slash.
+    pub(super) fn yaml(&self, prefix: &str) -> String {
+        match self {
+            RecipeStep::Yaml(yaml) => yaml.clone(),
+            RecipeStep::Files(paths) => {
+                let paths = paths.iter().map(|path| format!("{prefix}{path}"));
+                let paths = list(&paths.collect::<Vec<String>>());
+                format!("copy: {{ from: {paths}, to: /app/ }}")
+            }
+            RecipeStep::Source(keys) => {
+                let from = prefix.strip_suffix('/').map(scalar);
+                let from = from.as_deref().unwrap_or(".");
+                format!("copy: {{ from: {from}, to: /app, {keys} }}")
+            }
+        }
+    }
 }
 
 impl RecipeStage {
@@ -79,7 +107,7 @@ impl RecipeStage {
     }
 
     pub(super) fn step(&mut self, yaml: impl Into<String>) {
-        self.steps.push(yaml.into());
+        self.steps.push(RecipeStep::Yaml(yaml.into()));
     }
 
     /// Adds a command, which may have several lines.
@@ -103,19 +131,19 @@ impl RecipeStage {
         self.run(command, None);
     }
 
-    /// Copies these files of the repository's root to /app.
+    /// Copies these files of the project's root to /app.
     pub(super) fn copy_files(&mut self, paths: &[&str]) {
-        self.step(format!("copy: {{ from: {}, to: /app/ }}", list(paths)));
+        let paths = paths.iter().map(|path| (*path).to_owned());
+        self.steps.push(RecipeStep::Files(paths.collect()));
     }
 
-    /// Copies the repository to /app, without Oast's own files and the `excluded` ones.
+    /// Copies the project to /app, without Oast's own files and the `excluded` ones.
     pub(super) fn copy_source(&mut self, excluded: &[&str], owner: Option<&str>) {
         let excluded = list(&[&[FARM_PATH, PIPELINE_PATH], excluded].concat());
         let owner = owner.map(|user| format!(", owner: {user}"));
         let owner = owner.unwrap_or_default();
-        self.step(format!(
-            "copy: {{ from: ., to: /app, exclude: {excluded}{owner} }}"
-        ));
+        let keys = format!("exclude: {excluded}{owner}");
+        self.steps.push(RecipeStep::Source(keys));
     }
 }
 
@@ -149,6 +177,20 @@ impl AppRecipe {
     pub(super) fn serve(&mut self, name: &str, command: String) {
         let service = RecipeService::Command(command);
         self.services.insert(name.to_owned(), service);
+    }
+
+    /// The registry images that the stages start from.
+    pub(super) fn registry_images(&self) -> Vec<&str> {
+        let stages = self.stages.iter().map(|(_, stage)| stage);
+        let images = stages
+            .chain([&self.runtime])
+            .filter_map(|stage| match &stage.from {
+                RecipeBase::Registry(image) => Some(image.as_str()),
+                _ => None,
+            });
+        let mut images: Vec<&str> = images.collect();
+        images.dedup();
+        images
     }
 
     /// Serves a port, and names it in `PORT` for programs that read that.

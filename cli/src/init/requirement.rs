@@ -10,9 +10,11 @@ pub(super) fn allows(requirement: &str, series: &[u32]) -> bool {
     alternatives.peek().is_none() || alternatives.any(|text| allows_all(text, series))
 }
 
-/// The numbers at the start of a version, up to a wildcard.
+/// The numbers at the start of a version, up to a wildcard or a suffix such as `rc1`.
 pub(super) fn numbers(version: &str) -> Vec<u32> {
-    let parts = version.trim().trim_start_matches('v').split('.');
+    let version = version.trim().trim_start_matches('v');
+    let end = version.find(|c: char| !c.is_ascii_digit() && c != '.');
+    let parts = version[..end.unwrap_or(version.len())].split('.');
     parts.map_while(|part| part.parse().ok()).collect()
 }
 

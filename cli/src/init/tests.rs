@@ -159,3 +159,39 @@ fn a_repository_on_master_is_baked_from_it() {
     let (pipeline, _, _) = drafted(&[(".git/HEAD", "ref: refs/heads/master\n")]);
     assert!(pipeline.contains("branches: [main, master]"), "{pipeline}");
 }
+
+#[test]
+fn below_the_top_of_a_repository_paths_start_at_the_top() {
+    let folder = repository(&[
+        (".git/HEAD", "ref: refs/heads/master\n"),
+        ("apps/vote/Dockerfile", "FROM nginx\n"),
+        ("apps/vote/package.json", r#"{"dependencies": {"a": "1"}}"#),
+        ("apps/vote/server.js", ""),
+    ]);
+    let directory = folder.path().join("apps/vote");
+    let mut args = args(&directory);
+    let node = ["from: [apps/vote/package.json]", "from: apps/vote, to"];
+    for (project, parts) in [
+        (None, ["dockerfile: apps/vote/Dockerfile", "[main, master]"]),
+        (Some(ProjectKind::Node), node),
+    ] {
+        args.project = project;
+        let draft = draft(&args, &directory).expect("a draft");
+        let (pipeline, farm) = (draft.pipeline, draft.farm.expect("a farm"));
+        assert!(
+            parts.iter().all(|part| pipeline.contains(part)),
+            "{pipeline}"
+        );
+        assert_eq!(oast_model::pipeline::parse("a", &pipeline).problems, []);
+        assert!(farm.contains("path: apps/vote/oast.yaml }"), "{farm}");
+        assert_eq!(oast_model::resource::parse("a", &farm).problems, []);
+        let advice = draft.advice.join("\n");
+        for command in [
+            "oast run --dir ../.. -f apps/vote/oast.yaml\n",
+            "://you:$TOKEN@",
+            "/git/demo/vote.git\" HEAD:main",
+        ] {
+            assert!(advice.contains(command), "{advice}");
+        }
+    }
+}

@@ -21,6 +21,8 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     sources.retain(|path| !path.ends_with("_test.go"));
     let package = main_package(files, &sources).ok_or("the module has no `package main`")?;
     let module = files.text("go.mod");
+    let lines = module.lines().filter_map(|line| line.split("//").next());
+    let module = lines.collect::<Vec<&str>>().join("\n");
     let wanted = module.lines().find_map(|line| line.strip_prefix("go "));
     let wanted = requirement::numbers(wanted.unwrap_or_default());
     let minor = wanted.get(1).filter(|minor| **minor > release.pick(19, 24));

@@ -90,10 +90,28 @@ pub(super) fn gradle(files: &RepositoryFiles, release: DebianRelease) -> Result<
     Ok(service(files, build, version, start))
 }
 
-/// The build files of all modules, as one text.
+/// The build files of all modules, as one text without comments.
 fn texts(files: &RepositoryFiles, names: &[&str]) -> String {
     let paths = files.sources(names);
-    paths.iter().map(|path| files.text(path)).collect()
+    let texts = paths.iter().map(|path| files.text(path));
+    texts.map(|text| without_comments(&text)).collect()
+}
+
+/// Removes the comments of XML, and the lines of a script that are comments.
+fn without_comments(text: &str) -> String {
+    let mut parts = text.split("<!--");
+    let first = parts.next();
+    let later = parts.filter_map(|part| Some(part.split_once("-->")?.1));
+    let text: String = first.into_iter().chain(later).collect();
+    let is_comment = |line: &str| {
+        ["//", "/*", "*"]
+            .iter()
+            .any(|start| line.starts_with(start))
+    };
+    let lines = text.split_inclusive('\n');
+    lines
+        .filter(|line| !is_comment(line.trim_start()))
+        .collect()
 }
 
 fn debian_version(release: DebianRelease) -> u32 {

@@ -7,10 +7,19 @@ use crate::init::recipe::{
     AppRecipe, DebianRelease, RecipeBase, RecipeService, RecipeStage, shell_word, with_path,
 };
 use crate::init::repository::RepositoryFiles;
-use crate::init::{port, requirement};
+use crate::init::{pin, port, requirement};
 
 /// The major versions to take from a registry, in order of preference.
-const REGISTRY_VERSIONS: [u32; 9] = [22, 24, 20, 26, 25, 23, 18, 16, 14];
+const REGISTRY_VERSIONS: [u32; 13] = [22, 24, 20, 26, 25, 23, 18, 16, 14, 21, 19, 17, 12];
+/// The names that `.nvmrc` may give to releases with long-term support.
+const LTS_NAMES: [(&str, &str); 6] = [
+    ("lts/fermium", "14"),
+    ("lts/gallium", "16"),
+    ("lts/hydrogen", "18"),
+    ("lts/iron", "20"),
+    ("lts/jod", "22"),
+    ("lts/krypton", "24"),
+];
 const ENTRIES: [&str; 7] = [
     "server.js",
     "server.mjs",
@@ -128,8 +137,16 @@ impl NodeProject<'_> {
 
     /// The major version to take from a registry, if Debian's does not do.
     fn other_version(&self, release: DebianRelease) -> Option<u32> {
-        let pins = [".nvmrc", ".node-version"].map(|path| self.files.text(path));
-        let mut wanted: Vec<&str> = pins.iter().map(|text| text.trim()).collect();
+        let pinned = pin::pinned(
+            self.files,
+            &[".nvmrc", ".node-version"],
+            &["nodejs", "node"],
+        );
+        let mut wanted = Vec::from_iter(pinned.as_deref().map(|text| {
+            let mut names = LTS_NAMES.into_iter();
+            let named = names.find(|(name, _)| name.eq_ignore_ascii_case(text));
+            named.map_or(text, |(_, major)| major)
+        }));
         wanted.extend(self.manifest["engines"]["node"].as_str());
         let own = wanted.len();
         let built_with = self.dependencies("devDependencies");

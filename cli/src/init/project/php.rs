@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeService, RecipeStage};
 use crate::init::repository::RepositoryFiles;
-use crate::init::requirement;
+use crate::init::{pin, requirement};
 
 /// Where the front controller may be.
 const ENTRIES: [&str; 5] = [
@@ -71,12 +71,11 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         let mut build = with_extensions(&["composer", "git", "unzip"]);
         install(files, &manifest, &mut build);
         recipe.stages.push(("build", build));
-        recipe.runtime.steps.extend([
-            "copy: { stage: build, from: /app/vendor, to: /app/vendor }".to_owned(),
-            format!(
-                "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
-            ),
-        ]);
+        let runtime = &mut recipe.runtime;
+        runtime.step("copy: { stage: build, from: /app/vendor, to: /app/vendor }");
+        runtime.step(format!(
+            "copy: {{ stage: build, from: /app, to: /app, exclude: [vendor], owner: {USER} }}"
+        ));
     } else {
         recipe.runtime.copy_source(&[], Some(USER));
     }
@@ -90,6 +89,12 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         recipe.migrate = Some("php artisan migrate --force".to_owned());
         let note = "Laravel needs APP_KEY; add it to the fleet's `settings` as a secret";
         recipe.notes.push(note.to_owned());
+        let example = files.text(".env.example");
+        if pin::uncommented(&example).any(|line| line.ends_with("=database")) {
+            let note = "Laravel keeps sessions, its cache or its queue in the database, so pages \
+                fail until the fleet sets DB_CONNECTION and DB_URL, and runs `migrate` in `hooks`";
+            recipe.notes.push(note.to_owned());
+        }
     } else if files.has("bin/console") {
         recipe.env.insert("APP_ENV", "prod".to_owned());
         let migrate = "php bin/console doctrine:migrations:migrate --no-interaction";
@@ -119,9 +124,15 @@ fn extensions(files: &RepositoryFiles) -> Vec<String> {
 fn install(files: &RepositoryFiles, manifest: &Value, build: &mut RecipeStage) {
     const INSTALL: &str = "composer install --no-dev --no-interaction";
     const CACHE: Option<&str> = Some("/root/.cache/composer");
-    build.step(
-        "env: { APP_ENV: prod, COMPOSER_ALLOW_SUPERUSER: \"1\", COMPOSER_CACHE_DIR: /root/.cache/composer }",
-    );
+    // Laravel and Symfony have different words.
+    let mode = if files.has("artisan") {
+        "production"
+    } else {
+        "prod"
+    };
+    build.step(format!(
+        "env: {{ APP_ENV: {mode}, COMPOSER_ALLOW_SUPERUSER: \"1\", COMPOSER_CACHE_DIR: /root/.cache/composer }}"
+    ));
     build.step("workdir: /app");
     // Other repositories may be directories of this one.
     if manifest.get("repositories").is_none() {

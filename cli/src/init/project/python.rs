@@ -3,7 +3,7 @@
 use crate::init::procfile::ProcfileEntries;
 use crate::init::recipe::{AppRecipe, DebianRelease, RecipeStage, shell_word, with_path};
 use crate::init::repository::RepositoryFiles;
-use crate::init::{port, requirement};
+use crate::init::{pin, port, requirement};
 
 pub(super) const MANIFESTS: [&str; 5] = [
     "requirements.txt",
@@ -14,7 +14,7 @@ pub(super) const MANIFESTS: [&str; 5] = [
 ];
 
 /// The minor versions of Python 3 to take from a registry, in order of preference.
-const REGISTRY_VERSIONS: [u32; 8] = [13, 12, 14, 11, 10, 9, 8, 7];
+const REGISTRY_VERSIONS: [u32; 11] = [13, 12, 14, 11, 10, 9, 8, 7, 15, 16, 6];
 /// Dependencies without wheels, with the packages to build and to run them.
 const NATIVE: [(&str, &str, &str); 4] = [
     ("psycopg2", "libpq-dev", "libpq5"),
@@ -42,6 +42,7 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     let project = toml::from_str::<toml::Table>(&files.text("pyproject.toml"));
     let project = project.map_err(|error| format!("pyproject.toml: {}", error.message()))?;
     let declared = MANIFESTS.map(|path| files.text(path)).join("\n");
+    let declared = Vec::from_iter(pin::uncommented(&declared)).join("\n");
     let declared = declared.to_lowercase();
     let declares = |name: &str| {
         let mut words = declared.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
@@ -60,7 +61,12 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     tools.dedup();
     libraries.dedup();
 
-    let image = other_version(files, &project, release).map(|minor| format!("python:3.{minor}"));
+    let mut notes = Vec::new();
+    let minor = other_version(files, &project, release).unwrap_or_else(|note| {
+        notes.push(note);
+        None
+    });
+    let image = minor.map(|minor| format!("python:3.{minor}"));
     let mut build = RecipeStage::with_tools(image.clone(), &tools);
     build.step("workdir: /app");
     build.run("python3 -m venv /opt/venv", None);
@@ -79,12 +85,26 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         stages: vec![("build", build)],
         runtime,
         env: [("PYTHONUNBUFFERED", "1".to_owned())].into(),
+        notes,
         ..AppRecipe::default()
     };
     let mut command = start.command;
-    // WhiteNoise serves collected files. Collecting loads the settings, which only a fleet has.
-    if files.has("manage.py") && declares("whitenoise") && !command.starts_with("export ") {
-        command = format!("{BIN}/python manage.py collectstatic --noinput && exec {command}");
+    if files.has("manage.py") && has_static_root(files) && !command.contains("collectstatic") {
+        // Collecting loads the settings, which only a fleet has. Without WhiteNoise the service may
+        // not need the files, so a failure does not stop it.
+        let is_served = declares("whitenoise") || declares("django-heroku");
+        let on_failure = if is_served { " || exit" } else { "" };
+        let exec = if command.starts_with("export ") {
+            ""
+        } else {
+            "exec "
+        };
+        command =
+            format!("{BIN}/python manage.py collectstatic --noinput{on_failure}; {exec}{command}");
+        if !is_served {
+            let note = "nothing serves Django's static files; add WhiteNoise to the project";
+            recipe.notes.push(note.to_owned());
+        }
     }
     recipe.serve("web", command);
     recipe.listen_on(start.port);
@@ -97,34 +117,57 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     Ok(recipe)
 }
 
+/// Whether Django's settings say where to collect static files.
+fn has_static_root(files: &RepositoryFiles) -> bool {
+    let sets_it = |line: &str| line.starts_with("STATIC_ROOT") || line.contains("heroku.settings(");
+    let sources = files.sources(&[".py"]);
+    let mut settings = sources
+        .iter()
+        .filter(|path| path.contains("settings") || path.contains("conf"));
+    settings.any(|path| pin::uncommented(&files.text(path)).any(sets_it))
+}
+
 fn value<'a>(table: &'a toml::Table, path: &[&str]) -> Option<&'a toml::Value> {
     let (first, rest) = path.split_first()?;
     (rest.iter()).try_fold(table.get(*first)?, |value, key| value.get(*key))
 }
 
-/// The minor version to take from a registry, if Debian's does not do.
+/// The minor version to take from a registry, if Debian's does not do. The error is a note.
 fn other_version(
     files: &RepositoryFiles,
     project: &toml::Table,
     release: DebianRelease,
-) -> Option<u32> {
+) -> Result<Option<u32>, String> {
     let pipfile: toml::Table = toml::from_str(&files.text("Pipfile")).unwrap_or_default();
     let keys = [
         value(project, &["project", "requires-python"]),
         value(project, &["tool", "poetry", "dependencies", "python"]),
         value(&pipfile, &["requires", "python_version"]),
     ];
-    let (pinned, runtime) = (files.text(".python-version"), files.text("runtime.txt"));
+    let pinned = pin::pinned(files, &[".python-version", "runtime.txt"], &["python"]);
     let mut wanted: Vec<&str> = keys.into_iter().filter_map(|key| key?.as_str()).collect();
-    wanted.extend(pinned.lines().next());
-    wanted.extend(runtime.trim().strip_prefix("python-"));
+    // A name may come first, as in `python-3.12.1` or `cpython@3.12`.
+    let is_name = |c: char| c.is_ascii_alphabetic() || c == '-' || c == '@';
+    wanted.extend(
+        pinned
+            .as_deref()
+            .map(|text| text.trim_start_matches(is_name)),
+    );
     let requirements = files.text("requirements.txt").to_lowercase();
-    wanted.extend(requirements.lines().any(is_django_6).then_some(">=3.12"));
+    let has_django_6 = pin::uncommented(&requirements).any(is_django_6);
+    wanted.extend(has_django_6.then_some(">=3.12"));
     let fits = |minor: &u32| (wanted.iter()).all(|text| requirement::allows(text, &[3, *minor]));
-    match fits(&release.pick(11, 13)) {
-        true => None,
-        false => REGISTRY_VERSIONS.into_iter().find(fits),
+    if fits(&release.pick(11, 13)) {
+        return Ok(None);
     }
+    let minor = REGISTRY_VERSIONS.into_iter().find(fits);
+    minor.map(Some).ok_or_else(|| {
+        let wanted = wanted.join(" and ");
+        format!(
+            "no known Python satisfies {}, so the pipeline uses Debian's",
+            wanted.escape_debug()
+        )
+    })
 }
 
 /// Whether a requirement asks for Django 6 or later. requirements.txt cannot name a Python version.

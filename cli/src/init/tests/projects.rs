@@ -128,8 +128,7 @@ fn python_finds_the_application_and_its_server() {
     ];
     check(&django, &parts, &["npm", "collectstatic", "registry"]);
     let newer = [("requirements.txt", "Django[argon2]==6.1\nwhitenoise\n")];
-    let parts = ["collectstatic --noinput && exec", "python:3.13"];
-    check(&[&django[..], &newer].concat(), &parts, &[]);
+    check(&[&django[..], &newer].concat(), &["python:3.13"], &[]);
     let fastapi = [
         (
             "pyproject.toml",
@@ -213,12 +212,15 @@ fn php_gets_its_extensions_and_both_servers() {
             ("composer.json", manifest),
             ("public/index.php", ""),
             ("artisan", ""),
+            (".env.example", "SESSION_DRIVER=database\n"),
         ],
         &[
             "php-intl",
             "root /app/public;",
             "php8.2-fpm.service",
             "artisan migrate",
+            "APP_ENV: production",
+            "sets DB_CONNECTION",
             "requires PHP ^8.3",
         ],
         &["php-json"],
@@ -243,4 +245,78 @@ fn a_repository_without_a_service_gets_the_starter_and_the_reason() {
     ] {
         check(&[(file, text)], &[reason, "/etc/motd"], &["kind: Fleet"]);
     }
+}
+
+#[test]
+fn a_pinned_version_is_read_in_each_of_its_forms() {
+    for (path, text) in [
+        (".python-version", "# The version.\n\n3.14\n"),
+        (".python-version", "cpython@3.14t # free-threaded\r\n"),
+        ("runtime.txt", "# Heroku\npython-3.14.0rc1\n"),
+        (".tool-versions", "nodejs 20.1.0\npython 3.14.1\n"),
+    ] {
+        let files = [("requirements.txt", ""), ("app.py", ""), (path, text)];
+        let note = "debian-12 has Python 3.11";
+        check(&files, &["\"python:3.14\"", note], &[]);
+    }
+    let old = [("setup.py", ""), ("app.py", ""), ("runtime.txt", "2.7")];
+    check(&old, &["no known Python satisfies 2.7"], &["registry"]);
+    for text in ["# Node 18 is too old\nv20.11.0 # LTS\n", "lts/Iron\n"] {
+        let files = [("package.json", "{}"), ("index.js", ""), (".nvmrc", text)];
+        check(&files, &["uses node:20-slim"], &[]);
+    }
+}
+
+#[test]
+fn comments_in_manifests_have_no_effect() {
+    let requirements = "#psycopg[binary]\nflask # not git+https or uwsgi\n# django>=6\n";
+    let python = [("requirements.txt", requirements), ("app.py", "")];
+    check(
+        &python,
+        &["python3-venv"],
+        &["gcc", "libpq", "git]", "registry"],
+    );
+    let module = "go 1.23 // at least\n// github.com/mattn/go-sqlite3\n";
+    let go = [
+        ("go.mod", module),
+        ("main.go", "package main\nfunc main() {}"),
+    ];
+    check(&go, &["go.mod asks", "uses golang:1.23."], &["bookworm"]);
+    let pom = "<!-- <java.version>25</java.version>\n--> spring-boot-maven-plugin";
+    check(&[("pom.xml", pom)], &["java -jar"], &["registry"]);
+}
+
+#[test]
+fn django_collects_static_files_if_its_settings_have_a_place_for_them() {
+    let project = |requirements, settings, web| {
+        [
+            ("requirements.txt", requirements),
+            ("manage.py", ""),
+            ("shop/settings.py", settings),
+            ("Procfile", web),
+        ]
+    };
+    let (root, web) = ("STATIC_ROOT = 'static'\n", "web: gunicorn shop.wsgi");
+    let strict = "collectstatic --noinput || exit; ";
+    let served = project("whitenoise", root, web);
+    check(&served, &[strict, "; exec env PATH"], &["WhiteNoise"]);
+    let compound = project("whitenoise", root, "web: cd shop && gunicorn wsgi");
+    check(&compound, &[strict, "; export PATH"], &[]);
+    let unserved = project("django", root, web);
+    check(&unserved, &["--noinput; exec", "add WhiteNoise"], &[]);
+    let unset = project("whitenoise", "# STATIC_ROOT = 'a'\n", web);
+    check(&unset, &[], &["collectstatic"]);
+}
+
+#[test]
+fn a_directory_without_a_project_names_those_below_it() {
+    check(&[], &["has no Dockerfile"], &["subdirectories"]);
+    let files = [
+        ("vote/requirements.txt", ""),
+        ("vote/Dockerfile", ""),
+        ("vote/ui/package.json", ""),
+        ("services/api/go.mod", ""),
+    ];
+    let found = "projects: vote/Dockerfile, services/api/go.mod.";
+    check(&files, &[found], &[]);
 }

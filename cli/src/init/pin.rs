@@ -1,0 +1,30 @@
+//! The files in which a project pins the version of its language, and comments in manifests.
+
+use super::repository::RepositoryFiles;
+
+/// The lines of a text that have more than a `#` comment, without it.
+pub(super) fn uncommented(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().map(|line| {
+        // In a URL, `#` starts a fragment.
+        let mut signs = line.match_indices('#').map(|(at, _)| &line[..at]);
+        let before = signs.find(|text| text.is_empty() || text.ends_with(char::is_whitespace));
+        before.unwrap_or(line).trim()
+    });
+    lines.filter(|line| !line.is_empty())
+}
+
+/// The version in the first of these files that has one, or else that of a tool in `.tool-versions`.
+pub(super) fn pinned(files: &RepositoryFiles, paths: &[&str], tools: &[&str]) -> Option<String> {
+    let own = paths.iter().find_map(|path| {
+        let text = files.text(path);
+        uncommented(&text).next().map(str::to_owned)
+    });
+    own.or_else(|| {
+        let text = files.text(".tool-versions");
+        uncommented(&text).find_map(|line| {
+            let mut words = line.split_whitespace();
+            words.next().filter(|tool| tools.contains(tool))?;
+            words.next().map(str::to_owned)
+        })
+    })
+}
