@@ -1,7 +1,9 @@
 //! Workers that do not see the farm's folder: sources, layers, images and logs go through any
 //! surviving member.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -114,7 +116,7 @@ async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Re
     // Steps 0 to 2 are `tools`, 3 and 4 `build`, and 5 to 8 the image.
     let bake_with = async |subject: &str, command: &str| -> Result<(String, Task)> {
         let stages = format!(
-            "bake:\n  stages:\n    tools:\n      from: {{ disk: {{ path: base/disk.raw.gz }} }}\n      steps: [{{ workdir: /srv }}, {{ run: write tool compiler }}]\n    build: {{ from: {{ stage: tools }}, steps: [{{ run: \"{command}\" }}] }}\n"
+            "bake:\n  stages:\n    tools:\n      from: {{ disk: {{ path: base/disk.raw.gz }} }}\n      steps: [{{ env: {{ MODE: fast }} }}, {{ run: write /tool compiler }}]\n    build: {{ from: {{ stage: tools }}, steps: [{{ run: \"{command}\" }}] }}\n"
         );
         let step = "    - copy: { stage: build, from: /srv/result, to: /srv/result }\n";
         let pipeline = small::pipeline("demo", "web", step, TRIGGERS).replace("bake:\n", &stages);
@@ -132,7 +134,7 @@ async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Re
         let numbers = 0..task.steps.len();
         numbers.filter(|at| !task.steps[*at].cached).collect()
     };
-    let (_, first) = bake_with("one", "write result same").await?;
+    let (_, first) = bake_with("one", "write /srv/result same").await?;
     ensure!(
         first.steps[4].stage == "build" && first.steps[4].since_ms > 0,
         "{first:?}"
@@ -141,7 +143,7 @@ async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Re
     // The other worker reads the stages' layers through the members.
     farm.kill(&first.attempts.last().context("an attempt")?.worker)
         .await?;
-    let (id, second) = bake_with("two", "wait 1\\nwrite result same").await?;
+    let (id, second) = bake_with("two", "wait 1\\nwrite /srv/result same").await?;
     ensure!(executed(&second) == [4], "{second:?}");
     let explained = cli.good(&["bake", "explain", &id])?;
     for line in [
@@ -152,14 +154,19 @@ async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Re
     }
     let statement = cli.good(&["image", "verify", "web", "-o", "json"])?;
     ensure!(
-        statement.contains("step 2: tools: run write tool"),
+        statement.contains("step 2: tools: run write /tool"),
         "{statement}"
     );
-    let shell = cli.run(&["bake", "shell", &id, "--step", "build: run"])?;
-    ensure!(
-        shell.said().contains("before step 4 (build: run wait 1)"),
-        "{shell:?}"
-    );
+    // The small image's shell never ends, so only its opening is checked.
+    let mut shell = cli.command(&["bake", "shell", &id, "--step", "build: run"]);
+    let mut shell = shell.stderr(Stdio::piped()).spawn()?;
+    let said = BufReader::new(shell.stderr.take().context("a pipe")?)
+        .lines()
+        .next();
+    shell.kill()?;
+    shell.wait()?;
+    let said = said.context("a line")??;
+    ensure!(said.contains("before step 4 (build: run wait 1)"), "{said}");
 
     let tool = &second.steps[2].layer;
     let revoked = cli.good(&["bake", "revoke", tool, "--reason", "poisoned", "--yes"])?;
@@ -167,7 +174,7 @@ async fn a_stage_is_reused_explained_attested_and_revoked_across_workers() -> Re
         revoked.contains("web:1") && revoked.contains("web:2"),
         "{revoked}"
     );
-    let (_, third) = bake_with("three", "write result same").await?;
+    let (_, third) = bake_with("three", "write /srv/result same").await?;
     ensure!(executed(&third) == [2, 4], "{third:?}");
     farm.finish().await
 }
