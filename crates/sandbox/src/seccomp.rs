@@ -6,8 +6,6 @@
 
 use std::io;
 
-use crate::isolate::ID_COUNT;
-
 /// The architecture of the system call numbers, as defined in `audit.h`.
 #[cfg(target_arch = "x86_64")]
 const MACHINE: u32 = 0xc000_003e;
@@ -28,9 +26,6 @@ const RETURN: u16 = 0x06;
 /// Offsets into the data that a filter receives.
 const NUMBER: u32 = 0;
 const ARCHITECTURE: u32 = 4;
-/// The low halves of the second and third argument, on a little-endian machine.
-const OWNER: u32 = 24;
-const GROUP: u32 = 32;
 
 /// Denied calls: BPF, performance counters, keyrings, userfaultfd, io_uring, kexec and kernel
 /// modules.
@@ -104,28 +99,8 @@ fn filter(pinned: bool) -> Vec<libc::sock_filter> {
         one(IF_AT_LEAST, X32, 0, 1),
         refuse,
     ]);
-    filter.extend(skip_foreign_owners());
     filter.extend(list(&own));
     filter
-}
-
-/// Makes `fchown` succeed without effect if it names an id that the sandbox does not have. Tools
-/// that unpack archives as root, such as npm and tar, restore the ids of the archive's author. The
-/// `chown` program uses another call, which still fails. Expects the call's number to be loaded.
-fn skip_foreign_owners() -> [libc::sock_filter; 8] {
-    const UNCHANGED: u32 = u32::MAX;
-    let one = |code, k, jt, jf| libc::sock_filter { code, jt, jf, k };
-    let fchown = u32::try_from(libc::SYS_fchown).unwrap_or(u32::MAX);
-    [
-        one(IF_EQUAL, fchown, 0, 7),
-        one(LOAD, OWNER, 0, 0),
-        one(IF_EQUAL, UNCHANGED, 1, 0),
-        one(IF_AT_LEAST, ID_COUNT, 3, 0),
-        one(LOAD, GROUP, 0, 0),
-        one(IF_EQUAL, UNCHANGED, 2, 0),
-        one(IF_AT_LEAST, ID_COUNT, 0, 1),
-        one(RETURN, libc::SECCOMP_RET_ERRNO, 0, 0),
-    ]
 }
 
 /// Installs the filter for this process and its descendants. With `pinned`, it also denies changes
@@ -166,15 +141,6 @@ mod tests {
     }
 
     fn reply(filter: &[libc::sock_filter], machine: u32, number: u32) -> u32 {
-        reply_with_ids(filter, machine, number, [0, 0])
-    }
-
-    fn reply_with_ids(
-        filter: &[libc::sock_filter],
-        machine: u32,
-        number: u32,
-        ids: [u32; 2],
-    ) -> u32 {
         let (mut place, mut value) = (0, 0);
         loop {
             let step = &filter[place];
@@ -182,26 +148,11 @@ mod tests {
             let jump = |holds: bool| usize::from(if holds { step.jt } else { step.jf });
             match step.code {
                 LOAD if step.k == ARCHITECTURE => value = machine,
-                LOAD if step.k == OWNER => value = ids[0],
-                LOAD if step.k == GROUP => value = ids[1],
                 LOAD => value = number,
                 IF_EQUAL => place += jump(value == step.k),
                 IF_AT_LEAST => place += jump(value >= step.k),
                 _ => return step.k,
             }
-        }
-    }
-
-    #[test]
-    fn fchown_is_skipped_only_for_ids_outside_the_sandbox() {
-        let number = |call: libc::c_long| u32::try_from(call).expect("positive");
-        let answer = |call, ids| reply_with_ids(&filter(false), MACHINE, number(call), ids);
-        for ids in [[ID_COUNT, 0], [0, ID_COUNT], [u32::MAX, 197_121]] {
-            assert_eq!(answer(libc::SYS_fchown, ids), libc::SECCOMP_RET_ERRNO);
-            assert_eq!(answer(libc::SYS_fchownat, ids), libc::SECCOMP_RET_ALLOW);
-        }
-        for ids in [[ID_COUNT - 1, ID_COUNT - 1], [u32::MAX, 5], [5, u32::MAX]] {
-            assert_eq!(answer(libc::SYS_fchown, ids), libc::SECCOMP_RET_ALLOW);
         }
     }
 
