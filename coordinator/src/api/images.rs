@@ -33,6 +33,8 @@ impl Images for ApiService {
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
         let caller = caller(&request)?;
         let mut asked = request.into_inner();
+        // Another team's image is always `OWNER/NAME`.
+        let may_be_shared = asked.name.is_empty() || asked.name.contains('/');
         caller.resolve_filter(
             &self.farm.view(),
             ScopedKind::Image,
@@ -59,7 +61,12 @@ impl Images for ApiService {
                 true => *name == image.name,
                 false => *name == image.shared_name(),
             };
-            team.as_ref().is_none_or(|team| *team == image.team)
+            // Only a team's own viewers may learn what is shared with it.
+            let is_for = |team: &TeamName| {
+                *team == image.team
+                    || (may_be_shared && caller.can_view(team) && image.is_usable_by(team))
+            };
+            team.as_ref().is_none_or(is_for)
                 && name.as_ref().is_none_or(is_named)
                 && image.is_readable_by(&caller.principal)
         };
