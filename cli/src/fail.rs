@@ -197,6 +197,9 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
             "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
         }
+        _ if message.contains("is revoked, and that is for ever") => {
+            "that is the layer's address, while `oast bake explain` shows keys; `oast image show VERSION` has the revocation's reason"
+        }
         (Code::Aborted, Some("MOVED")) => {
             "it was modified concurrently: run the command again to see the new state"
         }
@@ -293,5 +296,12 @@ mod tests {
             let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", &message)).hint;
             assert!(hint.unwrap().contains("oast rollout retry"), "{message}");
         }
+    }
+
+    #[test]
+    fn a_revoked_layers_address_is_told_from_its_key() {
+        let message = "layer c1dc of web:2 is revoked, and that is for ever: bake it again";
+        let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", message)).hint;
+        assert!(hint.unwrap().contains("address"));
     }
 }

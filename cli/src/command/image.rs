@@ -325,7 +325,7 @@ pub async fn list(
                     [
                         version.version.clone(),
                         match &version.revoked {
-                            Some(_) => format!("{} revoked", version.channels.join(" ")),
+                            Some(_) => format!("{} (revoked)", version.channels.join(" ")),
                             None => version.channels.join(" "),
                         },
                         version.team.clone(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use oast_daemon::clock::timeout;
+use oast_model::bake::CachedLayer;
 use oast_model::digest::Digest;
 use oast_model::ledger::{Command, CommandReply, Ledger};
 use oast_model::principal::AccessVerb;
@@ -36,6 +37,7 @@ impl ApiService {
         }
         let view = self.farm.read().await?;
         let layer = find(&view, &asked.layer)?;
+        let named = describe(view.layers().iter().map(|(_, known)| known), layer);
         let command = Command::RevokeLayer { layer, reason };
         let answer = match self.write(caller, id, command).await?.answer {
             CommandReply::Revoked {
@@ -46,6 +48,7 @@ impl ApiService {
                 layers,
                 versions: versions.iter().map(ToString::to_string).collect(),
                 runs: runs.iter().map(ToString::to_string).collect(),
+                ..named
             },
             CommandReply::Unchanged => v1::RevokeLayerResponse::default(),
             _ => return Err(request_id_reused()),
@@ -59,6 +62,22 @@ impl ApiService {
         }
         Ok(answer)
     }
+}
+
+/// The step and both names of the layer with this key or address.
+fn describe<'a>(
+    mut layers: impl Iterator<Item = &'a CachedLayer>,
+    named: Digest,
+) -> v1::RevokeLayerResponse {
+    let found = layers.find(|layer| layer.key == named || layer.manifest == named);
+    found.map_or_else(v1::RevokeLayerResponse::default, |layer| {
+        v1::RevokeLayerResponse {
+            title: layer.title.clone(),
+            key: layer.key.to_string(),
+            address: layer.manifest.to_string(),
+            ..v1::RevokeLayerResponse::default()
+        }
+    })
 }
 
 /// Resolves a key, an address, or a prefix of a known one.
@@ -86,5 +105,34 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
             let message = format!("{count} layers begin with {text}: give more letters");
             Err(status::ambiguous(message))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use oast_model::time::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn either_name_of_a_layer_gives_its_step_and_both_names() {
+        let layer = CachedLayer {
+            key: Digest::of(b"key"),
+            parent: None,
+            below: None,
+            manifest: Digest::of(b"content"),
+            size: 1,
+            title: "run make".to_owned(),
+            worker: "w1".parse().unwrap(),
+            made_at: Timestamp::from_millis(1),
+        };
+        for name in [layer.key, layer.manifest] {
+            let found = describe(std::iter::once(&layer), name);
+            assert_eq!(found.title, "run make");
+            assert_eq!(found.key, layer.key.to_string());
+            assert_eq!(found.address, layer.manifest.to_string());
+        }
+        let unknown = describe(std::iter::once(&layer), Digest::of(b"other"));
+        assert_eq!(unknown.title, "");
     }
 }

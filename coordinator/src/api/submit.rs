@@ -140,10 +140,19 @@ impl ApiService {
         let view = self.farm.read().await?;
         let record = self.visible_run(&view, run, caller)?;
         caller.may_on_record(&view, AccessVerb::Run, &record.run.team, run.0)?;
+        let published = record.run.version();
+        let published = published.and_then(|version| view.versions().get(version));
+        let is_revoked = published.is_some_and(|version| version.revoked.is_some());
         let from = Some(asked.from_step.as_str()).filter(|from| !from.is_empty());
         let retry = RetryRun::of(&record, from).map_err(|problem| match problem {
             RetryProblem::NoSteps { .. } | RetryProblem::NoSuchStep { .. } => {
                 status::invalid("from_step", problem.to_string())
+            }
+            RetryProblem::Published { .. } if is_revoked => {
+                let message = format!(
+                    "the version that run {run} published is revoked and cannot be rolled out: start a new run"
+                );
+                status::error(Code::FailedPrecondition, "WRONG_STATE", message)
             }
             RetryProblem::Open { .. } | RetryProblem::Published { .. } => {
                 status::error(Code::FailedPrecondition, "WRONG_STATE", problem.to_string())

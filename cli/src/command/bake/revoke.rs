@@ -22,6 +22,10 @@ struct RevokeOutput {
     /// Active runs that restart below the revoked layers, or that ended because their image
     /// contains one.
     runs: Vec<String>,
+    /// The step that built the named layer. Like its key and address, empty if it is not known.
+    title: String,
+    key: String,
+    address: String,
 }
 
 /// Runs `oast bake revoke`.
@@ -53,6 +57,9 @@ pub fn run(
             layers: answer.layers,
             versions: answer.versions,
             runs: answer.runs,
+            title: answer.title,
+            key: answer.key,
+            address: answer.address,
         };
         output.one(layer, &revoked, || render_revocation(&revoked))?;
         Ok(ProcessExit::Ok)
@@ -65,6 +72,11 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
     }
     let layers = count(revoked.layers as usize, "layer");
     let mut text = format!("Revoked {layers}.\n");
+    if !revoked.key.is_empty() {
+        let (title, key) = (plain(&revoked.title), plain(&revoked.key));
+        let address = plain(&revoked.address);
+        let _ = writeln!(text, "Step: {title} (key {key:.12}, address {address:.12})");
+    }
     let lists = [
         ("Versions that have one of them", &revoked.versions),
         ("Runs that make them again or have failed", &revoked.runs),
@@ -87,10 +99,14 @@ mod tests {
             layers: 2,
             versions: vec!["web:3".to_owned(), "web:4".to_owned()],
             runs: Vec::new(),
+            title: "run make".to_owned(),
+            key: "a".repeat(64),
+            address: "b".repeat(64),
         };
         assert_eq!(
             render_revocation(&revoked),
-            "Revoked 2 layers.\nVersions that have one of them: web:3 web:4\n"
+            "Revoked 2 layers.\nStep: run make (key aaaaaaaaaaaa, address bbbbbbbbbbbb)\n\
+             Versions that have one of them: web:3 web:4\n"
         );
         revoked.layers = 0;
         assert_eq!(render_revocation(&revoked), "It was revoked already.\n");

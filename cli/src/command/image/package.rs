@@ -94,7 +94,11 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         "FOUND IN",
     ];
     let mut text = match found.packages.is_empty() {
-        true => format!("No fleet runs a version that lists {}.\n", plain(query)),
+        true => format!(
+            "No fleet runs a version that lists {}.\nThis covers only the fleets that you may view; \
+             `oast image usage NAME` lists those of other teams on an image that you share.\n",
+            plain(query)
+        ),
         false => table(heading, rows),
     };
     if found.truncated {
@@ -112,4 +116,16 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_result_says_which_fleets_were_searched() {
+        let found = json::FindInstancesResponse::from(v1::FindInstancesResponse::default());
+        let text = render("flask", &found);
+        assert!(text.contains("only the fleets that you may view"), "{text}");
+    }
 }

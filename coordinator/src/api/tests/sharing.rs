@@ -1,5 +1,6 @@
 //! What the owner of a shared image and its users see of each other, in the API and on pages.
 
+use oast_model::digest::Digest;
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet};
 use oast_model::ledger::{Command, CommandReply, RefLookup};
 use oast_proto::v1;
@@ -262,4 +263,46 @@ async fn the_owner_sees_the_fleets_on_an_old_base_and_nothing_else_of_their_team
     }
     let hidden = teams.show(owner, "payments/web:1").await;
     assert_eq!(refusal(hidden).0, Code::NotFound);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_for_a_team_has_the_images_that_are_shared_with_it() {
+    let teams = Teams::start().await;
+    let count = async |token: &str, team: &str, name: &str| {
+        let request = v1::ListImagesRequest {
+            team: team.into(),
+            name: name.into(),
+            ..v1::ListImagesRequest::default()
+        };
+        let answer = teams.member.images(token).list_images(request).await;
+        answer.unwrap().into_inner().images.len()
+    };
+    assert_eq!(count(&teams.user, "payments", "").await, 0);
+    teams.share(&teams.owner, false).await.unwrap();
+    for token in [teams.user.as_str(), ADMIN] {
+        for (name, expected) in [("", 1), ("ads/golden", 1), ("golden", 0)] {
+            assert_eq!(count(token, "payments", name).await, expected, "{name}");
+        }
+    }
+    assert_eq!(count(&teams.stranger, "ops", "").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_retry_of_a_revoked_version_advises_a_new_run() {
+    let teams = Teams::start().await;
+    let request = v1::RevokeLayerRequest {
+        layer: Digest::of(b"golden").to_string(),
+        reason: "poisoned".into(),
+        ..v1::RevokeLayerRequest::default()
+    };
+    let revoked = teams.member.images(ADMIN).revoke_layer(request).await;
+    assert_eq!(revoked.unwrap().into_inner().versions.len(), 1);
+
+    let request = v1::RetryRunRequest {
+        run: teams.show(&teams.owner, "golden:1").await.unwrap().run,
+        ..v1::RetryRunRequest::default()
+    };
+    let refused = teams.member.runs(ADMIN).retry_run(request).await;
+    let refused = refused.unwrap_err();
+    assert!(refused.message().contains("start a new run"), "{refused}");
 }
