@@ -5,6 +5,7 @@
 
 mod context;
 mod instructions;
+mod scripts;
 mod stages;
 mod warnings;
 

@@ -7,6 +7,7 @@ use oast_model::document::reader::shorten;
 use oast_model::pipeline::{BaseImage, BuildStage, RegistryImage, StageName, too_many_layers};
 
 use super::context::LoadedContext;
+use super::scripts::script_words;
 use super::{DockerfileExpansion, ExpansionRequest};
 use crate::error::{InstructionError, InstructionResult, refuse};
 use crate::file::{ParsedDockerfile, PlacedInstruction};
@@ -25,6 +26,8 @@ pub(super) struct StageExpander<'a> {
     pub used: BTreeSet<(&'static str, String)>,
     /// The size of the steps so far.
     pub bytes: usize,
+    /// The words of the file's commands that may be scripts.
+    pub script_words: Vec<String>,
     pub result: &'a mut DockerfileExpansion,
     target: usize,
     /// The stages that are needed but not yet expanded. Each needs only earlier ones.
@@ -55,6 +58,7 @@ impl<'a> StageExpander<'a> {
             contexts: BTreeMap::new(),
             used: BTreeSet::new(),
             bytes: 0,
+            script_words: script_words(file),
             result,
             target,
             pending: BTreeSet::from([target]),

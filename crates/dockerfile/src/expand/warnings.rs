@@ -4,6 +4,8 @@ use oast_model::document::reader::shorten;
 use oast_model::document::suggest::nearest;
 use oast_model::pipeline::BaseImage;
 
+use super::context::LoadedContext;
+use super::scripts::crlf_scripts;
 use super::stages::StageExpander;
 use crate::error::InstructionError;
 use crate::file::PlacedInstruction;
@@ -22,9 +24,22 @@ impl StageExpander<'_> {
             let hint = r#"use double quotes, with commas only between the items: `["a", "b"]`"#;
             self.warn(message, hint, line);
         }
-        if let Instruction::Copy(copy) = &placed.parsed
-            && self.copies_nothing(copy)
-        {
+        let Instruction::Copy(copy) = &placed.parsed else {
+            return;
+        };
+        let from = copy.flags.get("from").unwrap_or_default();
+        let Some(context) = self.contexts.get(from).cloned() else {
+            return;
+        };
+        for path in crlf_scripts(copy, &context, &self.script_words, self.request.files) {
+            let path = shorten(&path);
+            let message = format!("the script {path} has CRLF line endings, so it cannot start");
+            let hint = format!(
+                "convert it to LF, and keep it so with `{path} text eol=lf` in .gitattributes"
+            );
+            self.warn(message, hint, line);
+        }
+        if self.copies_nothing(copy, &context) {
             let sources = shorten(&copy.paths.join(" "));
             let message = format!("`{sources}` matches nothing in the context");
             let hint = "correct the pattern, or check that the files are committed and not ignored";
@@ -33,11 +48,7 @@ impl StageExpander<'_> {
     }
 
     /// One wildcard without a match among other sources is the usual way to copy an optional file.
-    fn copies_nothing(&self, copy: &CopyInstruction) -> bool {
-        let from = copy.flags.get("from").unwrap_or_default();
-        let Some(context) = self.contexts.get(from) else {
-            return false;
-        };
+    fn copies_nothing(&self, copy: &CopyInstruction, context: &LoadedContext) -> bool {
         let is_unmatched =
             |path: &String| !is_remote(path) && context.matches_nothing(self.request.files, path);
         copy.heredocs.is_empty() && copy.paths.iter().all(is_unmatched)

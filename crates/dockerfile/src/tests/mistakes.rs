@@ -185,6 +185,29 @@ fn an_instruction_that_is_probably_a_mistake_is_a_warning() {
 }
 
 #[test]
+fn a_script_with_crlf_is_a_warning_if_a_command_starts_it() {
+    for (instructions, count) in [
+        ("COPY bin/s.sh /\nRUN /s.sh", 1),
+        ("COPY bin/s.sh /bin/start\nENTRYPOINT [\"start\"]", 1),
+        ("COPY . /app\nRUN make && sh /app/bin/s.sh", 1),
+        ("COPY bin /app\nRUN <<E\ncd /app\n./s.sh\nE", 1),
+        ("COPY . /app\nRUN /app/good.sh", 0),
+        ("COPY bin/s.sh /\nRUN dos2unix /s.sh && /s.sh", 0),
+    ] {
+        let file = format!("FROM node\n{instructions}\n");
+        let files = [
+            ("Dockerfile", file.as_str()),
+            ("bin/s.sh", "#!/bin/sh\r\nid\r\n"),
+            ("good.sh", "#!/bin/sh\nid\n"),
+        ];
+        let warnings = texts(&expanded("dockerfile: Dockerfile", &files).1.warnings);
+        assert_eq!(warnings.len(), count, "{instructions}: {warnings:?}");
+        let start = "Dockerfile:2: the script bin/s.sh has CRLF";
+        assert!(warnings.iter().all(|one| one.starts_with(start)));
+    }
+}
+
+#[test]
 fn what_depends_on_the_base_is_refused_when_the_bake_starts() {
     let doubling = format!("FROM node\nENV A=a\n{}", "ENV A=$A$A\n".repeat(64));
     for (file, expected) in [

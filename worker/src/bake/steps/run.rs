@@ -735,7 +735,7 @@ fn succeeded(exit: SandboxExit, codes: &[u32]) -> bool {
 fn describe_exit(exit: Option<SandboxExit>, limit: Duration) -> String {
     match exit {
         None => format!("took longer than {} s and was ended", limit.as_secs()),
-        Some(SandboxExit::Code(127)) => "ended with exit code 127: a command was not found".to_owned(),
+        Some(SandboxExit::Code(127)) => "ended with exit code 127: a command was not found (if it is a script that exists, its `#!` line ends in CRLF or names a missing program)".to_owned(),
         Some(SandboxExit::Memory) => "used more memory than a step may on this worker (`bake.step_memory` in its configuration) and was ended".to_owned(),
         Some(exit) => format!("ended with {exit}"),
     }
