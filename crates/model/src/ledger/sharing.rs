@@ -112,7 +112,7 @@ impl NamedImage {
 }
 
 impl Ledger {
-    /// The image that `OWNER/NAME` means, whoever may use it.
+    /// The image that `OWNER/NAME` means, regardless of its grants.
     pub fn image_by_shared_name(&self, name: &ImageName) -> Option<&ImageRecord> {
         let (owner, bare) = scoped::split(name.as_str());
         let keys = [name.as_str(), bare].into_iter();
