@@ -197,7 +197,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
             "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
         }
-        _ if message.contains("is revoked, and that is for ever") => {
+        _ if message.contains("is revoked, and that is forever") => {
             "that is the layer's address, while `oast bake explain` shows keys; `oast image show VERSION` has the revocation's reason"
         }
         (Code::Aborted, Some("MOVED")) => {
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_revoked_layers_address_is_told_from_its_key() {
-        let message = "layer c1dc of web:2 is revoked, and that is for ever: bake it again";
+        let message = "layer c1dc of web:2 is revoked, and that is forever: bake it again";
         let hint = shown(status(Code::FailedPrecondition, "FORBIDDEN", message)).hint;
         assert!(hint.unwrap().contains("address"));
     }
