@@ -197,7 +197,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
             "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
         }
-        _ if message.contains("is revoked, and that is forever") => {
+        _ if message.contains("is revoked, and that is for") => {
             "that is the layer's address, while `oast bake explain` shows keys; `oast image show VERSION` has the revocation's reason"
         }
         (Code::Aborted, Some("MOVED")) => {
