@@ -7,7 +7,7 @@ use oast_model::document::reader::shorten;
 use crate::error::{InstructionError, InstructionResult, refuse};
 use crate::pattern::{PatternToken, match_ends, take_char, take_prefix};
 
-/// The longest result. Linux passes no longer argument or variable to a program.
+/// The maximum size of a result, which is the limit of Linux for one argument or variable.
 const RESULT_BYTES_MAX: usize = 128 << 10;
 /// The longest value to which a pattern is applied, and the longest pattern.
 const MATCHED_BYTES_MAX: (usize, usize) = (4096, 256);
