@@ -13,6 +13,7 @@
     reason = "generated code carries allow attributes of its own"
 )]
 
+pub mod bake_keys;
 pub mod codec;
 pub mod fault;
 pub mod release;

@@ -4,10 +4,10 @@
 //! A layer's key is a hash of all its inputs. The farm records those inputs, so comparing two runs
 //! shows which one changed.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use oast_daemon::exit::ProcessExit;
+use oast_proto::bake_keys::ChangedKeyPart;
 use oast_proto::v1;
 use serde::Serialize;
 
@@ -23,10 +23,6 @@ mod shell;
 
 /// Maximum number of earlier runs to search for one to compare with.
 const EARLIER_MAX: u32 = 50;
-/// The key part that reflects any change in a lower layer.
-const BELOW: &str = "layer below";
-/// Prefix of the key parts that are files.
-const FILE: &str = "file ";
 
 /// Inspect and debug bakes
 #[derive(Debug, clap::Args)]
@@ -226,15 +222,13 @@ struct KeyPart {
 fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanation {
     let mut steps = Vec::new();
     for (place, step) in run.steps.iter().enumerate() {
-        let below = place.checked_sub(1).and_then(|below| run.steps.get(below));
-        let below = below.filter(|below| below.stage == step.stage);
         let (result, why, changed) = if step.key.is_empty() {
             (
                 CacheOutcome::Open,
                 format!("it is {}, and has no key yet", step.phase),
                 Vec::new(),
             )
-        } else if below.is_some_and(|below| below.key == step.key) {
+        } else if run.is_setting(place) {
             (
                 CacheOutcome::Sets,
                 "it sets something for the steps behind it".to_owned(),
@@ -247,8 +241,11 @@ fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanatio
                 Vec::new(),
             )
         } else {
-            let (why, changed) = explain_miss(run, place, step, before);
-            (CacheOutcome::Miss, why, changed)
+            let (why, changed) = run.explain_miss(place, before);
+            let changed = changed
+                .into_iter()
+                .map(|ChangedKeyPart { name, from, to }| KeyPart { name, from, to });
+            (CacheOutcome::Miss, why, changed.collect())
         };
         steps.push(ExplainedStep {
             place,
@@ -267,106 +264,6 @@ fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanatio
         against: before.map(|before| before.run.clone()).unwrap_or_default(),
         steps,
     }
-}
-
-fn explain_miss(
-    run: &v1::BakeKeys,
-    place: usize,
-    step: &v1::KeyedStep,
-    before: Option<&v1::BakeKeys>,
-) -> (String, Vec<KeyPart>) {
-    if run.no_cache {
-        return ("the run was started with --no-cache".to_owned(), Vec::new());
-    }
-    let Some(before) = before else {
-        return (
-            "there is no earlier run of this pipeline to compare with".to_owned(),
-            Vec::new(),
-        );
-    };
-    let id = &before.run;
-    // Match by title, which survives insertions and removals of other steps. A command is its own
-    // title and may have been edited, so fall back to the position in its stage.
-    let titled = before.steps.iter().find(|other| other.title == step.title);
-    let is_sibling = |other: &&v1::KeyedStep| other.stage == step.stage;
-    let position = run.steps[..place].iter().filter(is_sibling).count();
-    let Some(other) = titled
-        .or_else(|| before.steps.iter().filter(is_sibling).nth(position))
-        .filter(|other| !other.key.is_empty())
-    else {
-        return (format!("{id} has no such step"), Vec::new());
-    };
-    if other.key == step.key {
-        let why = format!(
-            "its key is that of {id}, but that layer was unavailable: it belongs to another team, was revoked, was built on a different parent, or is no longer in the store"
-        );
-        return (why, Vec::new());
-    }
-    if step.parts.is_empty() || other.parts.is_empty() {
-        return (
-            "what its key was made of is not recorded".to_owned(),
-            Vec::new(),
-        );
-    }
-    let changed = differences(
-        &other.parts.clone().into_iter().collect(),
-        &step.parts.clone().into_iter().collect(),
-    );
-    let why = match (&causes(&changed)[..], changed.is_empty()) {
-        ([], true) => format!("its key is not that of {id}, and no part of it says why"),
-        ([], false) => "only the layer below it is another one".to_owned(),
-        ([one], _) => format!("{one} changed since {id}"),
-        ([first, second], _) => format!("{first} and {second} changed since {id}"),
-        ([first, second, rest @ ..], _) => format!(
-            "{first}, {second} and {} more changed since {id}",
-            rest.len()
-        ),
-    };
-    (why, changed)
-}
-
-/// Describes the changes to the step itself, in user-facing terms.
-fn causes(changed: &[KeyPart]) -> Vec<String> {
-    let files = changed.iter().any(|part| part.name.starts_with(FILE));
-    let mut causes = Vec::new();
-    for part in changed {
-        let name = part.name.as_str();
-        let cause = match name.split_once('.') {
-            _ if name == BELOW => continue,
-            _ if name.starts_with(FILE) => name.to_owned(),
-            Some(("step", "run")) => "its command".to_owned(),
-            Some(("step", field)) => format!("its `{field}`"),
-            Some(("env", variable)) => format!("the variable {variable}"),
-            // The changed files are more specific.
-            Some(("content", _)) if files => continue,
-            Some(("content", "from")) => "what it copies".to_owned(),
-            Some(("config", _)) => continue,
-            Some(("content", content)) => format!("the content of {content}"),
-            _ if name == "trust" => "who may share it".to_owned(),
-            _ => format!("the {name}"),
-        };
-        causes.push(cause);
-    }
-    causes
-}
-
-fn differences(from: &BTreeMap<String, String>, to: &BTreeMap<String, String>) -> Vec<KeyPart> {
-    let mut names: Vec<_> = from.keys().chain(to.keys()).collect();
-    names.sort();
-    names.dedup();
-    let text = |parts: &BTreeMap<String, String>, name: &String| {
-        parts.get(name).cloned().unwrap_or_default()
-    };
-    let changed = names
-        .into_iter()
-        .filter(|name| from.get(*name) != to.get(*name));
-    changed
-        .map(|name| KeyPart {
-            name: name.clone(),
-            from: text(from, name),
-            to: text(to, name),
-        })
-        .collect()
 }
 
 fn render_explanation(explained: &CacheExplanation) -> String {
@@ -422,6 +319,8 @@ fn one_line(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use oast_proto::bake_keys::BELOW;
+
     use super::*;
 
     fn step(title: &str, key: &str, cached: bool, parts: &[(&str, &str)]) -> v1::KeyedStep {
