@@ -17,6 +17,7 @@ mod changes;
 mod channels;
 mod checksum;
 mod commands;
+pub(crate) mod commits;
 mod connect;
 mod convert;
 mod diagnosis;
@@ -178,6 +179,7 @@ pub struct ApiService {
     sign_ins: sign_in::SignInCounts,
     reorganizations: reorganize::ReorganizationCounts,
     recent_evidence: Arc<diagnosis::RecentEvidence>,
+    commits: Arc<commits::CommitCache>,
 }
 
 impl std::fmt::Debug for ApiService {
@@ -211,6 +213,7 @@ impl ApiService {
             trees: Arc::default(),
             asking: Arc::new(Semaphore::new(sign_in::ASKING_MAX)),
             recent_evidence: Arc::default(),
+            commits: Arc::default(),
         }
     }
 

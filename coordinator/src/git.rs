@@ -8,6 +8,7 @@
 pub(crate) mod folder;
 mod guard;
 mod head;
+pub(crate) mod history;
 pub mod host;
 mod hosted;
 mod lfs;

@@ -20,6 +20,7 @@ mod asset;
 mod attention;
 mod cluster;
 mod commands;
+mod commits;
 mod diagnosis;
 mod expiry;
 mod filters;

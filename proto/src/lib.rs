@@ -15,6 +15,7 @@
 
 pub mod bake_keys;
 pub mod codec;
+pub mod commits;
 pub mod fault;
 pub mod release;
 

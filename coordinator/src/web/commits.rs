@@ -1,0 +1,85 @@
+//! Commits as parts of pages.
+
+use maud::{Markup, html};
+use oast_proto::v1;
+
+use super::words;
+
+/// The subject, or what stands in for it.
+pub(super) fn title(commit: &v1::Commit) -> String {
+    match (commit.subject.as_str(), commit.id.as_str()) {
+        ("", "") => "Uploaded files".to_owned(),
+        ("", id) => format!("Commit {}", words::short(id)),
+        (subject, _) => subject.to_owned(),
+    }
+}
+
+/// The short ID and the author.
+pub(super) fn byline(commit: &v1::Commit) -> Markup {
+    html! {
+        (words::source(&commit.id, "", commit.dirty))
+        @if !commit.author.is_empty() { " by " span title=(commit.author) { (commit.author_name()) } }
+    }
+}
+
+/// Both sides of a range.
+pub(super) fn list(range: &v1::CommitRange) -> Markup {
+    html! {
+        @if range.is_empty() { p.quiet { "Both were built from the same commit." } }
+        (side(&range.added, range.added_count, usize::MAX))
+        @if range.removed_count > 0 {
+            p.note { "Removes " (range.describe_count(range.removed_count)) ":" }
+            (side(&range.removed, range.removed_count, usize::MAX))
+        }
+        @if !range.complete { p.quiet { "This list may be incomplete." } }
+    }
+}
+
+/// At most `limit` commits of a side that has `count`.
+pub(super) fn side(commits: &[v1::Commit], count: u32, limit: usize) -> Markup {
+    let shown = &commits[..commits.len().min(limit)];
+    let more = (count as usize).saturating_sub(shown.len());
+    html! {
+        @if !shown.is_empty() {
+            ol.commits {
+                @for commit in shown { li {
+                    b { (title(commit)) }
+                    span.quiet { (byline(commit)) @if commit.at_ms > 0 { ", " (words::moment(commit.at_ms)) } }
+                } }
+                @if more > 0 { li.quiet { "and " (more) " more" } }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_shows_both_sides_as_text_and_counts_what_it_omits() {
+        let commit = |subject: &str| v1::Commit {
+            id: "0123456789".into(),
+            subject: subject.into(),
+            author: "Ann <ann@example.com>".into(),
+            ..v1::Commit::default()
+        };
+        let range = v1::CommitRange {
+            added: vec![commit("Add <b>")],
+            added_count: 3,
+            removed: vec![commit("")],
+            removed_count: 1,
+            complete: true,
+        };
+        let text = list(&range).into_string();
+        for part in [
+            "Add &lt;b&gt;",
+            ">Ann<",
+            "and 2 more",
+            "Removes 1 commit:",
+            "Commit 01234567",
+        ] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+    }
+}

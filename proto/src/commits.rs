@@ -1,0 +1,61 @@
+//! Short descriptions of commits, which the web UI and the command line share.
+
+use crate::v1;
+
+impl v1::Commit {
+    /// The author without the email address.
+    pub fn author_name(&self) -> &str {
+        let author = self.author.as_str();
+        author.split_once(" <").map_or(author, |(name, _)| name)
+    }
+}
+
+impl v1::CommitRange {
+    /// Whether the versions are known to have the same commits.
+    pub fn is_empty(&self) -> bool {
+        self.complete && self.added_count == 0 && self.removed_count == 0
+    }
+
+    /// `2 commits`, or `at least 2 commits` if the range is incomplete.
+    pub fn describe_count(&self, count: u32) -> String {
+        let bound = if self.complete { "" } else { "at least " };
+        let plural = if count == 1 { "" } else { "s" };
+        format!("{bound}{count} commit{plural}")
+    }
+
+    /// `2 commits`, `1 commit removed`, or `1 commit added, 3 removed`.
+    pub fn summary(&self) -> String {
+        match (self.added_count, self.removed_count) {
+            (0, 0) if self.complete => "no new commits".to_owned(),
+            (0, 0) => "unknown commits".to_owned(),
+            (added, 0) => self.describe_count(added),
+            (0, removed) => format!("{} removed", self.describe_count(removed)),
+            (added, removed) => format!("{} added, {removed} removed", self.describe_count(added)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_summary_says_when_its_count_is_a_lower_bound() {
+        for (added_count, removed_count, complete, expected) in [
+            (0, 0, true, "no new commits"),
+            (0, 0, false, "unknown commits"),
+            (1, 0, true, "1 commit"),
+            (2, 0, false, "at least 2 commits"),
+            (0, 2, true, "2 commits removed"),
+            (1, 3, true, "1 commit added, 3 removed"),
+        ] {
+            let range = v1::CommitRange {
+                added_count,
+                removed_count,
+                complete,
+                ..v1::CommitRange::default()
+            };
+            assert_eq!(range.summary(), expected);
+        }
+    }
+}
