@@ -13,6 +13,7 @@
 mod audit;
 pub mod auth;
 mod backup;
+mod board;
 mod changes;
 mod channels;
 mod checksum;
@@ -53,6 +54,7 @@ mod resources;
 mod restart;
 mod revoke;
 mod rollout_control;
+mod rollout_overview;
 mod run_origin;
 mod runs;
 mod scaling;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::timeout;
 use oast_daemon::task::TaskPolicy;
+use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
 use oast_model::ledger::{ImageVersion, Run};
 use oast_model::names::{FleetName, PipelineName, RepositoryName, TeamName};
@@ -125,6 +126,16 @@ fn lock_with_room<K: Ord, V>(cache: &Mutex<BTreeMap<K, V>>) -> MutexGuard<'_, BT
         entries.pop_first();
     }
     entries
+}
+
+/// A version, unless it was deleted or the caller may not see it.
+pub(crate) fn visible_version<'v>(
+    view: &'v FarmView,
+    caller: &ApiCaller,
+    version: &VersionRef,
+) -> Option<&'v ImageVersion> {
+    let record = view.versions().get(version);
+    record.filter(|record| caller.can_view(&record.team))
 }
 
 impl ApiService {

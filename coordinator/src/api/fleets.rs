@@ -134,6 +134,27 @@ impl Fleets for ApiService {
         Ok(Response::new(told))
     }
 
+    async fn get_rollout_overview(
+        &self,
+        request: tonic::Request<v1::GetRolloutOverviewRequest>,
+    ) -> Result<Response<v1::RolloutOverview>, Status> {
+        let caller = caller(&request)?;
+        let overview = self.rollout_overview(&caller, request.into_inner()).await?;
+        Ok(Response::new(overview))
+    }
+
+    async fn get_board(
+        &self,
+        request: tonic::Request<v1::GetBoardRequest>,
+    ) -> Result<Response<v1::Board>, Status> {
+        let caller = caller(&request)?;
+        let asked = request.into_inner();
+        let board = self
+            .board(&caller, &asked, super::commits::PATIENCE)
+            .await?;
+        Ok(Response::new(board))
+    }
+
     async fn list_rollouts(
         &self,
         request: tonic::Request<v1::ListRolloutsRequest>,

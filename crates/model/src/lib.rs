@@ -23,6 +23,7 @@ pub mod artifact;
 pub mod autoscale;
 pub mod azure;
 pub mod bake;
+pub mod board;
 pub mod budget;
 pub mod class;
 pub mod cleanup;

@@ -11,6 +11,7 @@
 //! undisturbed rollout. [`check`] independently validates such a plan.
 
 mod analysis;
+mod charts;
 mod check;
 mod compare;
 mod forecast;
@@ -19,15 +20,18 @@ mod log_errors;
 mod plan;
 mod quota;
 mod readiness;
+mod remaining;
 mod selection;
 mod services;
 #[cfg(test)]
 mod tests;
+mod track;
 mod unhealthy;
 mod waits;
 mod window;
 
 pub use analysis::{CanaryEvidence, judge_canary};
+pub use charts::{GateChart, GateFigure, gate_charts, gate_figures};
 pub use check::check;
 pub use compare::{CanaryComparison, FLOOR, SampleCounts, compare};
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
@@ -35,6 +39,8 @@ pub use log_errors::{LogCounts, LogSide, compare_log_errors};
 pub use plan::{PROGRESS_DEADLINE, PlannerDecision, PlannerInput, plan};
 pub use quota::{early_deletions, shortage};
 pub use readiness::obstacles;
+pub use remaining::{RemainingWork, remaining_work};
+pub use track::{StopState, TrackInput, TrackStop, approval_effect, rejection_effect, track_stops};
 pub use unhealthy::{ReplacementInput, UnhealthyInstances};
 pub use waits::{RolloutWait, WaitContext};
 pub(crate) use window::is_window_open;

@@ -391,6 +391,28 @@ mod tests {
     }
 
     #[test]
+    fn readings_of_queries_have_their_figures_for_a_chart() {
+        let figure_of = |gate: &RolloutGate, reading: GateReading| {
+            let figures = oast_model::rollout::gate_figures(gate, &reading.measured);
+            (figures[0].old, figures[0].new, figures[0].max)
+        };
+        let mut history = GateHistory::new(second(0));
+        let metric = below("0.5", 10, 0);
+        let value = GateResult::Metric(MetricSample::Value(0.25));
+        let reading = history.evaluate(0, &metric, value, second(1));
+        assert_eq!(figure_of(&metric, reading), (None, 0.25, Some(0.5)));
+
+        let compare = RolloutGate::Compare(CompareGate {
+            is_built_in: false,
+            ..CompareGate::default()
+        });
+        let sides = |counts: [f64; 4]| GateResult::Sides(counts.map(MetricSample::Value));
+        history.evaluate(1, &compare, sides([0.0; 4]), second(1));
+        let reading = history.evaluate(1, &compare, sides([1.0, 100.0, 2.0, 50.0]), second(2));
+        assert_eq!(figure_of(&compare, reading), (Some(1.0), 4.0, None));
+    }
+
+    #[test]
     fn only_a_services_own_refusal_fails_its_gate() {
         for (statuses, outcome) in [
             (&[200_u16, 204][..], GateOutcome::Open),

@@ -443,6 +443,20 @@ async fn fleets(table: &mut Table) {
         fleets.get_rollout,
         get()
     );
+    let get = || v1::GetRolloutOverviewRequest {
+        rollout: rollout.clone(),
+    };
+    row!(
+        table,
+        "Fleets.GetRolloutOverview",
+        "-nnyyyy",
+        fleets.get_rollout_overview,
+        get()
+    );
+    let get = || v1::GetBoardRequest {
+        team: "payments".into(),
+    };
+    row!(table, "Fleets.GetBoard", "-ddyyyy", fleets.get_board, get());
     let list = || v1::ListRolloutsRequest {
         team: "payments".into(),
         ..v1::ListRolloutsRequest::default()

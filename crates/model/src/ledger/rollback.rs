@@ -15,6 +15,9 @@ use crate::fleet::VersionRef;
 use crate::ids::RolloutId;
 use crate::principal::Principal;
 
+/// Maximum number of releases that a rollback offers.
+const CHOICES_MAX: usize = 5;
+
 impl Rollout {
     /// The version to which aborting it returns, if that release differs from the one that it brings.
     fn stable_version(&self) -> Option<&VersionRef> {
@@ -37,6 +40,24 @@ impl Ledger {
         let target = target.filter(|version| revoked(self, version).is_none());
         let target = target.cloned().or_else(|| self.settings_rollback(fleet));
         target.or_else(|| self.earlier_good_version(fleet))
+    }
+
+    /// The versions to offer for a rollback: the default target, and then the others that ran well
+    /// on the fleet, most recent first.
+    pub fn rollback_choices(&self, fleet: &FleetRecord) -> Vec<VersionRef> {
+        let mut choices: Vec<VersionRef> = self.rollback_target(fleet).into_iter().collect();
+        let current = fleet.target.as_ref().map(|target| &target.version);
+        let well = fleet.well.iter().map(|well| &well.version);
+        for version in fleet.good.iter().chain(well).chain(&fleet.previous_good) {
+            let record = self.versions.get(version);
+            let is_usable = record.is_some_and(|record| record.revoked.is_none())
+                && !self.has_rejected(fleet, version);
+            if is_usable && Some(version) != current && !choices.contains(version) {
+                choices.push(version.clone());
+            }
+        }
+        choices.truncate(CHOICES_MAX);
+        choices
     }
 
     /// The active rollout, if aborting it is all that a rollback to this version takes.

@@ -191,6 +191,17 @@ impl Rollout {
         }
     }
 
+    /// Whether rolling it back counts against its release. A rollback's target is a good version,
+    /// which stays usable if the rollback is called off.
+    fn is_blamed(&self) -> bool {
+        self.blames_version() && !(self.urgent && self.fault.is_none())
+    }
+
+    /// Whether aborting it blocks its version or its settings on the fleet.
+    pub fn blocks_when_aborted(&self) -> bool {
+        self.is_blamed() && self.old_release() != Some(self.new_release())
+    }
+
     /// The batch that is running or soaking.
     pub fn open_batch(&self) -> Option<&RolloutBatch> {
         self.batches.last().filter(|batch| {
@@ -339,8 +350,7 @@ pub(super) fn roll_back(ledger: &mut Ledger, cx: &ApplyContext, id: RolloutId, r
         .rollouts
         .get(&id)
         .expect("the caller holds an open rollout");
-    // A rollback's target is a good version, which stays usable if the rollback is called off.
-    let is_blamed = rollout.blames_version() && !(rollout.urgent && rollout.fault.is_none());
+    let is_blamed = rollout.is_blamed();
     let (to, from, name) = (
         rollout.to.clone(),
         rollout.from.clone(),

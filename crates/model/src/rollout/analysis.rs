@@ -34,12 +34,36 @@ pub(super) fn period_of(gate: &CompareGate) -> Duration {
     gate.period.map_or(PERIOD, |period| period.duration())
 }
 
+fn ratio_of(gate: &CompareGate) -> f64 {
+    gate.max_ratio.as_ref().map_or(MAX_RATIO, Decimal::value)
+}
+
+/// The cores that pass at equal load; `None` if the gate ignores CPU.
+pub(super) fn cpu_limit(gate: &CompareGate, old_cores: f64) -> Option<f64> {
+    let is_judged = !gate.ignore.contains(&ComparedSignal::Cpu);
+    is_judged.then(|| ratio_of(gate) * old_cores + signals::CPU_MARGIN / 1000.0)
+}
+
+/// The constant memory that passes, in MiB; `None` if the gate ignores memory.
+pub(super) fn memory_limit(gate: &CompareGate, old_mib: f64) -> Option<f64> {
+    let is_judged = !gate.ignore.contains(&ComparedSignal::Memory);
+    is_judged.then(|| ratio_of(gate) * old_mib + signals::MEMORY_MARGIN / signals::MIB)
+}
+
+/// The percentage of failed requests that passes, without the allowance for chance; `None` if the
+/// gate ignores requests.
+pub(super) fn failure_limit(gate: &CompareGate, old_percent: f64) -> Option<f64> {
+    let is_judged = !gate.ignore.contains(&ComparedSignal::Requests);
+    let floor = gate.floor.as_ref().map_or(super::FLOOR, Decimal::value);
+    is_judged.then(|| (ratio_of(gate) * old_percent).max(100.0 * floor))
+}
+
 /// Judges a batch against the old release, and describes what was measured. A failure is final.
 pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutcome, String) {
     let period = period_of(gate);
     let limits = Thresholds {
         period,
-        ratio: gate.max_ratio.as_ref().map_or(MAX_RATIO, Decimal::value),
+        ratio: ratio_of(gate),
         floor: gate.floor.as_ref().map_or(super::FLOOR, Decimal::value),
         is_overdue: evidence.elapsed >= period * PERIODS_IN_DOUBT,
     };

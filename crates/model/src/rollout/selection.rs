@@ -402,6 +402,41 @@ impl<'a> BatchSelector<'a> {
         )
     }
 
+    /// The number of instances that still have to be replaced.
+    pub(super) fn outdated(&self) -> usize {
+        self.queue.len()
+    }
+
+    /// Continues as if the open batch, which has these instances, had passed.
+    pub(super) fn assume_finished(&mut self, instances: &[InstanceName], is_running: bool) {
+        let names: BTreeSet<&InstanceName> = instances.iter().collect();
+        let choice = if self.switches {
+            // The steps of a switch follow from the instances' states, which show a finished one.
+            if !is_running || self.queue.is_empty() {
+                return;
+            }
+            let step = self.switch();
+            if !self.names(&step).iter().all(|name| names.contains(name)) {
+                return;
+            }
+            step
+        } else {
+            let members = 0..self.members.len();
+            let members = members.filter(|place| names.contains(&self.members[*place].name));
+            let spares = 0..self.spares.len();
+            let spares = spares.filter(|place| names.contains(&self.spares[*place].name));
+            BatchChoice {
+                act: PlannedAction::Deploy,
+                canary: false,
+                wave: 0,
+                soak: TimeSpan::default(),
+                members: members.collect(),
+                spares: spares.collect(),
+            }
+        };
+        self.assume_passed(&choice);
+    }
+
     /// The instances of a batch.
     pub(super) fn names(&self, choice: &BatchChoice) -> Vec<InstanceName> {
         let members = choice

@@ -1,5 +1,7 @@
 //! The promises of the planner, and plans that people can read.
 
+mod track;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::PathBuf;

@@ -81,13 +81,13 @@ impl FleetTrackRecord {
 
 impl FleetRecord {
     /// Since when the whole fleet runs this version, if it still does.
-    pub(super) fn running_since(&self, version: &VersionRef) -> Option<Timestamp> {
+    pub fn running_since(&self, version: &VersionRef) -> Option<Timestamp> {
         let is_good = self.good.as_ref() == Some(version);
         self.track.good_since.filter(|_| is_good)
     }
 
     /// The longest period for which the whole fleet ran this version.
-    pub(super) fn time_on(&self, version: &VersionRef, now: Timestamp) -> Option<Duration> {
+    pub fn time_on(&self, version: &VersionRef, now: Timestamp) -> Option<Duration> {
         let current = self.running_since(version).map(|since| now.since(since));
         current.max(self.track.longest_period(version))
     }
@@ -139,7 +139,7 @@ pub(in crate::ledger) fn record_success(ledger: &mut Ledger, id: RolloutId, now:
 
 impl Ledger {
     /// Whether a fleet has rolled this version back, or is doing so.
-    pub(super) fn has_rejected(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
+    pub fn has_rejected(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
         let is_leaving = fleet.good.as_ref() == Some(version)
             && active.is_some_and(|active| fleet.is_left_by_rollback(active));

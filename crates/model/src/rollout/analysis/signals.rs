@@ -12,10 +12,10 @@ const BURSTS_MIN: u64 = 4;
 /// Fewer requests than this say nothing about how the traffic is split.
 pub(super) const REQUESTS_MIN: u64 = 20;
 /// Additional CPU usage that always passes, in thousandths of a core.
-const CPU_MARGIN: f64 = 200.0;
+pub(super) const CPU_MARGIN: f64 = 200.0;
 /// CPU usage that has fallen below this part of its earlier value is still settling.
 const CPU_SETTLING: f64 = 0.8;
-const MIB: f64 = 1024.0 * 1024.0;
+pub(super) const MIB: f64 = 1024.0 * 1024.0;
 /// Growth that is worth a longer look.
 const GROWTH_NOTICED: f64 = MIB;
 /// Growth that can be a leak.
@@ -23,7 +23,7 @@ const LEAK_MIN: f64 = 8.0 * MIB;
 /// A cache fills up to the level of the old release. Growth beyond this multiple of it is a leak.
 const LEAK_RATIO: f64 = 1.25;
 /// Additional constant memory that always passes.
-const MEMORY_MARGIN: f64 = 128.0 * MIB;
+pub(super) const MEMORY_MARGIN: f64 = 128.0 * MIB;
 /// Without a baseline, growth fails if it reaches the memory limit within this many periods.
 const PERIODS_TO_LIMIT: f64 = 10.0;
 

@@ -139,6 +139,20 @@ fn canary(keys: &str, old: u64, change: Change) -> (GateOutcome, u64, String) {
 }
 
 #[test]
+fn a_reading_has_the_figures_of_both_releases_for_a_chart() {
+    let (_, _, measured) = canary("{}", 3, |_, _| {});
+    let gate = RolloutGate::Compare(parse("{}").unwrap());
+    let figures = crate::rollout::gate_figures(&gate, &measured);
+    let memory = figures.iter().find(|figure| figure.name == "Memory");
+    let memory = memory.expect(&measured);
+    assert_eq!(
+        (memory.old, memory.new, memory.max),
+        (Some(100.0), 100.0, Some(328.0))
+    );
+    assert_eq!(figures.len(), 5, "{measured}");
+}
+
+#[test]
 fn faults_fail_the_canary_in_time() {
     let faults: [(Change, u64, &str); 8] = [
         (|s, t| s.restarts = u64::from(t == 3), 3, "crashes"),

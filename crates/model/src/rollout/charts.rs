@@ -1,0 +1,249 @@
+//! The figures of a rollout's gates, for charts of the old release against the new one.
+//!
+//! The ledger stores a reading as a sentence, and workers of earlier versions send nothing else. The
+//! figures are therefore read from that sentence. Each producer of one has a test that its sentence
+//! yields a chart.
+
+use super::analysis::{cpu_limit, failure_limit, memory_limit};
+use super::plan::saw_last_batch;
+use crate::fleet::{GateOutcome, GateReading, ObservedFleet};
+use crate::ledger::{BatchKind, Rollout};
+use crate::pipeline::{CompareGate, Decimal, RolloutGate};
+
+/// One measured quantity.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct GateFigure {
+    /// What was measured.
+    pub name: &'static str,
+    /// Such as `MiB`; empty for a count.
+    pub unit: &'static str,
+    /// The old release's value, if the gate measures it.
+    pub old: Option<f64>,
+    /// The new release's value.
+    pub new: f64,
+    /// The lowest value that passes.
+    pub min: Option<f64>,
+    /// The highest value that passes.
+    pub max: Option<f64>,
+}
+
+/// The latest result of one gate.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GateChart {
+    /// The gate's index in the rollout.
+    pub gate: u16,
+    /// Its key, such as `http`.
+    pub kind: &'static str,
+    /// The worst outcome of its readings.
+    pub outcome: GateOutcome,
+    /// The reading with that outcome; empty before the first.
+    pub measured: String,
+    /// Empty if the gate has no figures yet.
+    pub figures: Vec<GateFigure>,
+}
+
+/// A chart for each gate that measures instances, from the newest batch that has readings.
+pub fn gate_charts(rollout: &Rollout, seen: Option<&ObservedFleet>) -> Vec<GateChart> {
+    let is_soaking = rollout.ended_at.is_none() && rollout.open_batch().is_some();
+    let live = seen.filter(|seen| is_soaking && saw_last_batch(seen, rollout));
+    let stored = rollout.batches.iter().rev();
+    let stored = stored.filter(|batch| batch.kind != BatchKind::Rollback);
+    let live = live.map(|seen| &seen.readings).into_iter();
+    let newest_first = live.chain(stored.map(|batch| &batch.readings));
+    let gates = rollout.gates.iter().zip(0..);
+    let measured = gates
+        .filter(|(gate, _)| !matches!(gate, RolloutGate::Approval(_) | RolloutGate::Window(_)));
+    let charts = measured.map(|(gate, place): (&RolloutGate, u16)| {
+        let mut own = newest_first.clone().map(|readings| {
+            let own = readings.iter().filter(|reading| reading.gate == place);
+            own.collect::<Vec<&GateReading>>()
+        });
+        let readings = own.find(|own| !own.is_empty()).unwrap_or_default();
+        chart_of(place, gate, &readings)
+    });
+    charts.collect()
+}
+
+fn chart_of(place: u16, gate: &RolloutGate, readings: &[&GateReading]) -> GateChart {
+    let worst = readings.iter().max_by_key(|reading| reading.outcome);
+    let measured = worst.map_or("", |reading| reading.measured.as_str());
+    let figures = match gate {
+        RolloutGate::Http(_) if !readings.is_empty() => {
+            let passed = readings
+                .iter()
+                .filter(|one| one.outcome == GateOutcome::Open);
+            vec![GateFigure {
+                name: "Instances that pass",
+                new: passed.count() as f64,
+                min: Some(readings.len() as f64),
+                ..GateFigure::default()
+            }]
+        }
+        _ => gate_figures(gate, measured),
+    };
+    GateChart {
+        gate: place,
+        kind: gate.as_str(),
+        outcome: worst.map_or(GateOutcome::Unknown, |reading| reading.outcome),
+        measured: measured.to_owned(),
+        figures,
+    }
+}
+
+/// The figures in a reading's sentence; empty if it has none.
+pub fn gate_figures(gate: &RolloutGate, measured: &str) -> Vec<GateFigure> {
+    let figure = match gate {
+        RolloutGate::Compare(gate) if gate.is_built_in => return compared_figures(gate, measured),
+        RolloutGate::Compare(_) => queried_failures(measured),
+        RolloutGate::LogErrors(_) => logged_errors(measured),
+        RolloutGate::Prometheus(gate) | RolloutGate::LogAnalytics(gate) => {
+            let value = measured.strip_prefix(gate.query.as_str());
+            let value = value.and_then(|rest| numbers_in(rest).first().copied());
+            value.map(|new| GateFigure {
+                name: "Query result",
+                new,
+                min: gate.min.as_ref().map(Decimal::value),
+                max: gate.max.as_ref().map(Decimal::value),
+                ..GateFigure::default()
+            })
+        }
+        RolloutGate::Http(_)
+        | RolloutGate::Webhook(_)
+        | RolloutGate::Approval(_)
+        | RolloutGate::Window(_) => None,
+    };
+    figure.into_iter().collect()
+}
+
+fn numbers_in(text: &str) -> Vec<f64> {
+    let words = text.split([' ', ',', ':', ';', '(', ')']);
+    let numbers = words.filter_map(|word| word.parse::<f64>().ok());
+    numbers.filter(|number| number.is_finite()).collect()
+}
+
+fn percent(part: f64, whole: f64) -> f64 {
+    100.0 * part / whole.max(1.0)
+}
+
+/// `3 of 90 requests failed, 1 of 80 on ...`
+fn queried_failures(measured: &str) -> Option<GateFigure> {
+    let starts_with_count = measured.starts_with(|letter: char| letter.is_ascii_digit());
+    match numbers_in(measured)[..] {
+        [failed, all, old_failed, old_all, ..] if starts_with_count => Some(GateFigure {
+            name: "Failed requests",
+            unit: "%",
+            old: Some(percent(old_failed, old_all)),
+            new: percent(failed, all),
+            ..GateFigure::default()
+        }),
+        _ => None,
+    }
+}
+
+/// `9 errors in 5 instance minutes (at most 12 pass); the old version had 4 in 15`
+fn logged_errors(measured: &str) -> Option<GateFigure> {
+    measured
+        .split(' ')
+        .nth(1)
+        .filter(|word| *word == "errors")?;
+    let (errors, minutes, max, old) = match numbers_in(measured)[..] {
+        [errors, minutes] => (errors, minutes, None, None),
+        [errors, minutes, max, old_errors, old_minutes] => {
+            let old = old_errors / old_minutes.max(1.0);
+            (errors, minutes, Some(max), Some(old))
+        }
+        _ => return None,
+    };
+    let minutes = minutes.max(1.0);
+    Some(GateFigure {
+        name: "Errors per instance and minute",
+        old,
+        new: errors / minutes,
+        max: max.map(|max| max / minutes),
+        ..GateFigure::default()
+    })
+}
+
+/// One side of the built-in comparison.
+struct ComparedSide {
+    /// Per instance, as are the error lines.
+    crashes: f64,
+    cores: f64,
+    memory_mib: f64,
+    error_lines: f64,
+    failed_percent: Option<f64>,
+}
+
+impl ComparedSide {
+    /// `2 old instances: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines, 1 of 9 requests failed`
+    fn parse(text: &str) -> Option<ComparedSide> {
+        let (name, figures) = text.split_once(": ")?;
+        let instances = name.split(' ').next()?.parse::<f64>().ok()?.max(1.0);
+        let numbers = numbers_in(figures);
+        let [
+            restarts,
+            oom_kills,
+            cores,
+            memory_mib,
+            lines,
+            ref requests @ ..,
+        ] = numbers[..]
+        else {
+            return None;
+        };
+        Some(ComparedSide {
+            crashes: (restarts + oom_kills) / instances,
+            cores,
+            memory_mib,
+            error_lines: lines / instances,
+            failed_percent: match requests {
+                [failed, all] => Some(percent(*failed, *all)),
+                _ => None,
+            },
+        })
+    }
+}
+
+fn compared_figures(gate: &CompareGate, measured: &str) -> Vec<GateFigure> {
+    let side = |word: &str| {
+        let mut parts = measured.split("; ");
+        let part = parts.find(|part| part.split(' ').nth(1) == Some(word) && part.contains(": "));
+        part.and_then(ComparedSide::parse)
+    };
+    let (Some(new), old) = (side("new"), side("old")) else {
+        return Vec::new();
+    };
+    let old = old.as_ref();
+    let figure =
+        |name: &'static str, unit: &'static str, value: fn(&ComparedSide) -> f64| GateFigure {
+            name,
+            unit,
+            old: old.map(value),
+            new: value(&new),
+            ..GateFigure::default()
+        };
+    let mut figures = vec![
+        figure("Crashes per instance", "", |side| side.crashes),
+        figure("Error lines per instance", "", |side| side.error_lines),
+        GateFigure {
+            max: old.and_then(|old| cpu_limit(gate, old.cores)),
+            ..figure("CPU", "cores", |side| side.cores)
+        },
+        GateFigure {
+            max: old.and_then(|old| memory_limit(gate, old.memory_mib)),
+            ..figure("Memory", "MiB", |side| side.memory_mib)
+        },
+    ];
+    if let Some(failed) = new.failed_percent {
+        let old = old.and_then(|old| old.failed_percent);
+        figures.push(GateFigure {
+            name: "Failed requests",
+            unit: "%",
+            old,
+            new: failed,
+            min: None,
+            max: old.and_then(|old| failure_limit(gate, old)),
+        });
+    }
+    figures
+}
