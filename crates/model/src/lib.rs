@@ -35,6 +35,7 @@ pub mod excerpt;
 pub mod feature;
 pub mod fleet;
 mod format;
+pub mod insights;
 pub mod keystrokes;
 pub mod ledger;
 pub mod meter;

@@ -1,5 +1,7 @@
 //! The status of rollouts and runs.
 
+use serde::{Deserialize, Serialize};
+
 use super::{StatusLevel, StatusSummary};
 use crate::ledger::{Rollout, RolloutPhase, Run, RunPhase};
 use crate::rollout::RolloutWait;
@@ -116,7 +118,7 @@ pub fn of_run(run: &Run, rollouts: &[(&Rollout, StatusSummary)]) -> StatusSummar
 }
 
 /// What a finished rollout means for delivery metrics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutOutcome {
     /// It deployed a change.
     Deployed,

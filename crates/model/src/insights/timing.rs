@@ -1,0 +1,241 @@
+//! Splits the time from a run's first task to its version into stages.
+
+use std::time::Duration;
+
+use super::median_of;
+use crate::task::{StepPhase, Task, TaskKind};
+use crate::time::Timestamp;
+
+/// Where a run spent its time. Rollouts and waits for users or other runs are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunTiming {
+    /// The time for which its tasks had no worker.
+    pub queue: Duration,
+    /// Fetching the source.
+    pub source: Duration,
+    /// Executing steps.
+    pub steps: Duration,
+    /// The rest of the bake: fetching cached layers, and writing and storing the disk.
+    pub disk: Duration,
+    /// The image's tests.
+    pub test: Duration,
+    /// The copy to the slowest region.
+    pub publish: Duration,
+    /// The finished steps that have a layer of their own, in order.
+    pub finished_steps: Vec<StepTiming>,
+}
+
+/// A finished step of a bake.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepTiming {
+    /// The step's title.
+    pub title: String,
+    /// `None` if the step came from the cache.
+    pub duration: Option<Duration>,
+}
+
+impl RunTiming {
+    /// Measures the tasks of a run that have ended.
+    pub fn of(tasks: &[Task]) -> RunTiming {
+        let mut timing = RunTiming::default();
+        // Regions are published in parallel, so only the slowest one counts.
+        let mut slowest_region = (Duration::ZERO, Duration::ZERO);
+        for task in tasks {
+            let Some(ended_at) = task.ended_at else {
+                continue;
+            };
+            let total = ended_at.since(task.created_at);
+            let work = time_on_workers(task, ended_at).min(total);
+            match task.kind {
+                TaskKind::Source => timing.source += work,
+                TaskKind::Bake => timing.add_bake(task, work),
+                TaskKind::Test => timing.test += work,
+                TaskKind::Publish(_) => {
+                    slowest_region = slowest_region.max((total, work));
+                    continue;
+                }
+                _ => continue,
+            }
+            timing.queue += total - work;
+        }
+        let (total, work) = slowest_region;
+        timing.publish = work;
+        timing.queue += total - work;
+        timing
+    }
+
+    fn add_bake(&mut self, task: &Task, work: Duration) {
+        let mut executed = Duration::ZERO;
+        let mut below = None;
+        for step in &task.steps {
+            match &step.phase {
+                StepPhase::Done {
+                    layer,
+                    cached,
+                    took_ms,
+                    ..
+                } => {
+                    // A setting repeats the layer below it.
+                    let identity = (&step.stage, layer.key);
+                    if below.replace(identity) == Some(identity) {
+                        continue;
+                    }
+                    let duration = (!cached).then_some(Duration::from_millis(*took_ms));
+                    executed += duration.unwrap_or_default();
+                    let title = step.title.clone();
+                    self.finished_steps.push(StepTiming { title, duration });
+                }
+                StepPhase::Stopped { took_ms, .. } => executed += Duration::from_millis(*took_ms),
+                StepPhase::Pending | StepPhase::Running { .. } => {}
+            }
+        }
+        // The steps of different build stages overlap.
+        let executed = executed.min(work);
+        self.steps += executed;
+        self.disk += work - executed;
+    }
+
+    /// The total duration of the executed steps with this title. `None` if there was none.
+    pub(super) fn step_duration(&self, title: &str) -> Option<Duration> {
+        let steps = self.finished_steps.iter();
+        let steps = steps.filter(|step| step.title == title);
+        steps.filter_map(|step| step.duration).reduce(|a, b| a + b)
+    }
+}
+
+fn time_on_workers(task: &Task, ended_at: Timestamp) -> Duration {
+    let attempts = task.attempts.iter().map(|attempt| {
+        let end = attempt.ended.as_ref().map_or(ended_at, |(at, _)| *at);
+        end.since(attempt.granted_at)
+    });
+    attempts.sum()
+}
+
+/// How one step behaved over several runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepTrend {
+    /// The step's title.
+    pub title: String,
+    /// The number of runs that executed it.
+    pub executed: usize,
+    /// The number of runs that took it from the cache.
+    pub cached: usize,
+    /// The duration of its newest execution.
+    pub latest: Option<Duration>,
+    /// The median duration of its executions.
+    pub median: Option<Duration>,
+}
+
+/// The trend of each step of the newest run. `runs` is in order from oldest to newest.
+pub fn step_trends(runs: &[&RunTiming]) -> Vec<StepTrend> {
+    let mut trends: Vec<StepTrend> = Vec::new();
+    for step in runs.last().into_iter().flat_map(|run| &run.finished_steps) {
+        let title = step.title.as_str();
+        if trends.iter().any(|trend| trend.title == title) {
+            continue;
+        }
+        let durations = runs.iter().filter_map(|run| run.step_duration(title));
+        let durations: Vec<Duration> = durations.collect();
+        let with_step = runs
+            .iter()
+            .filter(|run| run.finished_steps.iter().any(|step| step.title == title));
+        trends.push(StepTrend {
+            title: title.to_owned(),
+            executed: durations.len(),
+            cached: with_step.count() - durations.len(),
+            latest: durations.last().copied(),
+            median: median_of(durations),
+        });
+    }
+    trends
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::ids::{RunId, Seq};
+    use crate::task::{AttemptRecord, EndStatus, StepRecord, TaskOwner, TaskPhase};
+
+    /// A run with one step, which took so many seconds or was cached.
+    pub(in crate::insights) fn compiling(seconds: Option<u64>) -> RunTiming {
+        RunTiming {
+            finished_steps: vec![StepTiming {
+                title: "compile".into(),
+                duration: seconds.map(Duration::from_secs),
+            }],
+            ..RunTiming::default()
+        }
+    }
+
+    fn finished_task(kind: TaskKind, [created, granted, ended]: [u64; 3]) -> Task {
+        Task {
+            id: "t-1-0".parse().unwrap(),
+            owner: TaskOwner::Run(RunId(Seq::ZERO)),
+            team: "pay".parse().unwrap(),
+            kind,
+            phase: TaskPhase::Ended {
+                ending: EndStatus::Succeeded,
+            },
+            created_at: Timestamp(created),
+            ended_at: Some(Timestamp(ended)),
+            priority: 0,
+            attempts: vec![AttemptRecord {
+                token: Seq::ZERO,
+                worker: "w1".parse().unwrap(),
+                incarnation: 1,
+                granted_at: Timestamp(granted),
+                ended: None,
+                errored: false,
+            }],
+            steps: Vec::new(),
+            reason: None,
+            needs: Default::default(),
+            pins: Default::default(),
+        }
+    }
+
+    #[test]
+    fn waits_between_tasks_are_left_out_and_only_the_slowest_region_counts() {
+        let mut bake = finished_task(TaskKind::Bake, [9000, 9200, 9900]);
+        bake.steps.push(StepRecord {
+            title: "compile".into(),
+            phase: StepPhase::Stopped {
+                token: Seq::ZERO,
+                took_ms: 500,
+            },
+            reads: None,
+            stage: None,
+            started_at: None,
+        });
+        let timing = RunTiming::of(&[
+            finished_task(TaskKind::Source, [0, 10, 40]),
+            bake,
+            finished_task(TaskKind::Publish(None), [9900, 9901, 9990]),
+            finished_task(TaskKind::Publish(None), [9900, 9950, 9960]),
+            finished_task(TaskKind::Replicate(None), [9990, 20_000, 90_000]),
+        ]);
+        let stages = [
+            timing.queue,
+            timing.source,
+            timing.steps,
+            timing.disk,
+            timing.publish,
+        ];
+        assert_eq!(stages.map(|time| time.as_millis()), [211, 30, 500, 200, 89]);
+    }
+
+    #[test]
+    fn a_cached_step_does_not_lower_the_median() {
+        let runs = [Some(2), None, Some(9), Some(4), None].map(compiling);
+        assert_eq!(
+            step_trends(&runs.each_ref()),
+            [StepTrend {
+                title: "compile".into(),
+                executed: 3,
+                cached: 2,
+                latest: Some(Duration::from_secs(4)),
+                median: Some(Duration::from_secs(4)),
+            }]
+        );
+    }
+}
