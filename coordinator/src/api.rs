@@ -32,6 +32,7 @@ mod forward;
 mod group;
 mod health;
 mod images;
+mod insights;
 mod join;
 mod keys;
 mod leftovers;
@@ -91,6 +92,7 @@ use oast_proto::v1::changes_server::ChangesServer;
 use oast_proto::v1::diagnosis_server::DiagnosisServer;
 use oast_proto::v1::fleets_server::FleetsServer;
 use oast_proto::v1::images_server::ImagesServer;
+use oast_proto::v1::insights_server::InsightsServer;
 use oast_proto::v1::operator_server::OperatorServer;
 use oast_proto::v1::resources_server::ResourcesServer;
 use oast_proto::v1::runs_server::RunsServer;
@@ -181,6 +183,7 @@ pub struct ApiService {
     sign_ins: sign_in::SignInCounts,
     reorganizations: reorganize::ReorganizationCounts,
     recent_evidence: Arc<diagnosis::RecentEvidence>,
+    insights: Arc<insights::InsightCache>,
     commits: Arc<commits::CommitCache>,
 }
 
@@ -215,6 +218,7 @@ impl ApiService {
             trees: Arc::default(),
             asking: Arc::new(Semaphore::new(sign_in::ASKING_MAX)),
             recent_evidence: Arc::default(),
+            insights: Arc::default(),
             commits: Arc::default(),
         }
     }
@@ -338,6 +342,7 @@ fn services(api: &ApiService) -> Router {
         .add_service(ImagesServer::new(api.clone()))
         .add_service(FleetsServer::new(api.clone()))
         .add_service(DiagnosisServer::new(api.clone()))
+        .add_service(InsightsServer::new(api.clone()))
         .add_service(ResourcesServer::new(api.clone()))
         .add_service(OperatorServer::new(api.clone()))
         .add_service(ChangesServer::new(api.clone()))

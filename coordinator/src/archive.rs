@@ -11,7 +11,7 @@
 mod index;
 mod results;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -234,6 +234,23 @@ impl HistoryArchive {
     pub fn summary<S: ArchiveSummary>(&self, id: Seq) -> Result<Option<S>, ArchiveError> {
         self.refresh()?;
         self.halt_on_index_error(self.index.summary(id))
+    }
+
+    /// The summaries of those ids that the index has.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub fn summaries<S: ArchiveSummary>(
+        &self,
+        ids: impl Iterator<Item = Seq>,
+    ) -> Result<BTreeMap<Seq, S>, ArchiveError> {
+        self.refresh()?;
+        let mut found = BTreeMap::new();
+        for id in ids {
+            let summary = self.halt_on_index_error(self.index.summary::<S>(id))?;
+            found.extend(summary.map(|summary| (id, summary)));
+        }
+        Ok(found)
     }
 
     /// Lists the finished work that matches the query and passes `keep`. Scans at most [`SCAN_MAX`]

@@ -17,6 +17,7 @@ pub mod bake_keys;
 pub mod codec;
 pub mod commits;
 pub mod fault;
+pub mod insights;
 pub mod release;
 
 /// The protocol between the local provider and the local cloud.

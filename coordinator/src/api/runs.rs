@@ -1,9 +1,9 @@
 //! The API for starting, reading, watching and cancelling runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use oast_artifacts::ArtifactStore;
+use oast_artifacts::Digest;
 use oast_model::ids::{RunId, Seq};
 use oast_model::ledger::{Command, CommandRequest, RunPhase, RunRecord, ScopedKind};
 use oast_model::principal::AccessVerb;
@@ -89,7 +89,9 @@ impl Runs for ApiService {
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
         let store = self.artifacts.clone();
-        let keys = self.on_store("read-bake-keys", move || bake_keys(&store, &record));
+        let keys = self.on_store("read-bake-keys", move || {
+            bake_keys(&record, |layer| provenance::parts(&store, layer))
+        });
         Ok(Response::new(keys.await?))
     }
 
@@ -462,7 +464,7 @@ impl ApiService {
     }
 
     /// Converts the run, with its rollouts' wait reasons.
-    fn with_waits(
+    pub(super) fn with_waits(
         &self,
         view: &FarmView,
         record: &RunRecord,
@@ -563,8 +565,11 @@ pub(super) fn reason(text: String) -> Result<String, Status> {
     Ok(text)
 }
 
-/// The key parts of a run's finished steps, read from their layer records.
-fn bake_keys(store: &ArtifactStore, record: &RunRecord) -> v1::BakeKeys {
+/// The key parts of a run's finished steps, which `parts_of` gives for the address of a layer.
+pub(super) fn bake_keys(
+    record: &RunRecord,
+    parts_of: impl Fn(Digest) -> BTreeMap<String, String>,
+) -> v1::BakeKeys {
     let bake = record.tasks.iter().find(|task| task.kind == TaskKind::Bake);
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
     // The record of a shared base's layer describes its owner's last step.
@@ -591,8 +596,7 @@ fn bake_keys(store: &ArtifactStore, record: &RunRecord) -> v1::BakeKeys {
             keyed.made_at_ms = layer.made_at.as_millis();
             // If the record is missing, the step is still listed, without key parts.
             if !shared.contains(&layer.manifest) {
-                let parts = provenance::parts(store, layer.manifest);
-                keyed.parts = parts.into_iter().collect();
+                keyed.parts = parts_of(layer.manifest).into_iter().collect();
             }
         }
         keyed

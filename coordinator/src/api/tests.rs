@@ -51,6 +51,7 @@ use oast_proto::v1::changes_client::ChangesClient;
 use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::images_client::ImagesClient;
+use oast_proto::v1::insights_client::InsightsClient;
 use oast_proto::v1::operator_client::OperatorClient;
 use oast_proto::v1::resources_client::ResourcesClient;
 use oast_proto::v1::runs_client::RunsClient;
@@ -495,6 +496,10 @@ impl Member {
 
     fn diagnosis(&self, token: &str) -> DiagnosisClient<Authenticated> {
         DiagnosisClient::with_interceptor(self.channel.clone(), Shown(token.into()))
+    }
+
+    fn insights(&self, token: &str) -> InsightsClient<Authenticated> {
+        InsightsClient::with_interceptor(self.channel.clone(), Shown(token.into()))
     }
 
     fn fleets(&self, token: &str) -> FleetsClient<Authenticated> {

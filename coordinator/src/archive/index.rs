@@ -15,9 +15,11 @@ use std::path::{Path, PathBuf};
 
 use oast_model::codec;
 use oast_model::digest::Digest;
+use oast_model::fleet::VersionRef;
 use oast_model::ids::{RunId, Seq};
 use oast_model::ledger::{AuditRecord, Ledger, Rollout, RolloutPhase, Run, RunPhase};
 use oast_model::names::{FleetName, TeamName};
+use oast_model::status::RolloutOutcome;
 use oast_model::task::{EndStatus, RunOrigin};
 use oast_model::time::Timestamp;
 use oast_replication::consensus::chain;
@@ -152,7 +154,8 @@ pub struct RunSummary {
 }
 
 impl RunSummary {
-    pub(super) fn of(number: u64, run: &Run) -> RunSummary {
+    /// Summarizes a run. One that is still open counts as errored.
+    pub(crate) fn of(number: u64, run: &Run) -> RunSummary {
         let branch = match &run.origin {
             RunOrigin::Git { branch, .. } => branch.clone(),
             RunOrigin::Upload { .. } => String::new(),
@@ -166,7 +169,6 @@ impl RunSummary {
             commit: run.origin.commit().unwrap_or_default().to_owned(),
             ending: match run.phase() {
                 RunPhase::Ended(ending) => ending,
-                // Only ended runs are written to the history.
                 _ => EndStatus::Errored,
             },
             began: run.started_at,
@@ -244,6 +246,12 @@ pub struct RolloutSummary {
     pub phase: RolloutPhase,
     /// When it started.
     pub began: Timestamp,
+    /// When it ended.
+    pub ended: Timestamp,
+    /// What it means for delivery metrics.
+    pub outcome: Option<RolloutOutcome>,
+    /// Its version, unless the fleet had that already.
+    pub new_version: Option<VersionRef>,
 }
 
 impl RolloutSummary {
@@ -255,6 +263,9 @@ impl RolloutSummary {
             run: rollout.run,
             phase: rollout.phase,
             began: rollout.began_at,
+            ended: rollout.ended_at.unwrap_or(rollout.began_at),
+            outcome: RolloutOutcome::of(rollout),
+            new_version: rollout.changes_version().then(|| rollout.to.clone()),
         }
     }
 }

@@ -76,6 +76,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "oast-coordinator",
         &[
+            "oast-disk",
             "oast-outbox",
             "oast-git-host",
             "oast-http",

@@ -71,6 +71,9 @@ macro_rules! row {
     }};
 }
 
+// Declared here because it uses the macro.
+mod insights;
+
 /// Every method of the API, as `Runs.GetRun`.
 fn methods() -> BTreeSet<String> {
     let set = FileDescriptorSet::decode(oast_proto::DESCRIPTORS).unwrap();
@@ -1215,6 +1218,7 @@ async fn sign_in(table: &mut Table) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_method_lets_in_whom_the_table_says() {
     let (mut table, run) = table().await;
+    insights::add_rows(&mut table).await;
     runs(&mut table, &run).await;
     fleets(&mut table).await;
     images(&mut table).await;
@@ -1257,7 +1261,7 @@ async fn every_page_shows_a_team_its_own_and_nobody_anything() {
         } else {
             &rollout
         };
-        let name = if path.starts_with("/images") {
+        let name = if path.starts_with("/images") || path.starts_with("/pipelines") {
             "web"
         } else {
             "web-prod"

@@ -1,0 +1,146 @@
+//! The delivery metrics of fleets, from the index of finished rollouts.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use oast_model::ids::{RunId, Seq};
+use oast_model::insights::{DeliveryFigures, FinishedRollout};
+use oast_model::ledger::FleetRecord;
+use oast_model::names::{FleetName, TeamName};
+use oast_model::principal::AccessVerb;
+use oast_model::time::Timestamp;
+use oast_proto::v1;
+use tonic::Status;
+
+use super::to_millis;
+use crate::api::ApiService;
+use crate::api::auth::ApiCaller;
+use crate::api::fleets::find_fleet;
+use crate::api::runs::optional_name;
+use crate::archive::{ArchiveError, ArchiveQuery, IndexSelector, RolloutSummary, RunSummary};
+use crate::ledger_client::FarmView;
+use crate::status;
+
+/// The default period.
+const DAYS: u32 = 30;
+/// The longest period.
+const DAYS_MAX: u32 = 365;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The rollouts of each fleet, oldest first.
+type RolloutsByFleet = BTreeMap<FleetName, Vec<FinishedRollout>>;
+
+impl ApiService {
+    pub(super) async fn delivery_metrics(
+        &self,
+        caller: ApiCaller,
+        request: &v1::GetDeliveryMetricsRequest,
+    ) -> Result<v1::DeliveryMetrics, Status> {
+        let team = self.optional_team(&request.team)?;
+        if let Some(team) = &team {
+            caller.may(AccessVerb::View, Some(team))?;
+        }
+        let days = match request.days {
+            0 => DAYS,
+            days @ 1..=DAYS_MAX => days,
+            _ => return Err(status::invalid("days", format!("at most {DAYS_MAX}"))),
+        };
+        let view = self.read_ledger(&caller).await?.view;
+        let only = match optional_name::<FleetName>("fleet", &request.fleet)? {
+            Some(name) => Some(find_fleet(&view, &name, &caller)?.spec.name.clone()),
+            None => None,
+        };
+        let is_wanted = |fleet: &&FleetRecord| {
+            only.as_ref().is_none_or(|only| *only == fleet.spec.name)
+                && team.as_ref().is_none_or(|team| *team == fleet.spec.team)
+                && caller.can_view(&fleet.spec.team)
+        };
+        let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+        let fleets: Vec<(FleetName, TeamName)> = fleets
+            .filter(is_wanted)
+            .map(|fleet| (fleet.spec.name.clone(), fleet.spec.team.clone()))
+            .collect();
+        let now = self.farm.clock().wall().as_millis();
+        let query = ArchiveQuery {
+            by: match (only, team) {
+                (Some(fleet), _) => IndexSelector::Fleet(fleet.to_string()),
+                (None, Some(team)) => IndexSelector::Team(team.to_string()),
+                (None, None) => IndexSelector::All,
+            },
+            before: None,
+            since: Some(Timestamp(now.saturating_sub(to_millis(DAY * days)))),
+            until: None,
+            limit: usize::MAX,
+        };
+        let api = self.clone();
+        let reading = self.blocking("read-deliveries", move || {
+            api.rollouts_by_fleet(&view, &caller, &query)
+        });
+        let (mut rollouts, truncated) = reading.await??;
+        let fleets = fleets.into_iter().map(|(fleet, team)| {
+            let figures = DeliveryFigures::of(&rollouts.remove(&fleet).unwrap_or_default());
+            v1::FleetDelivery {
+                fleet: fleet.to_string(),
+                team: team.to_string(),
+                deployments: figures.deployments,
+                changes: figures.changes,
+                failed_changes: figures.failed_changes,
+                lead_time_ms: figures.lead_time.map(to_millis),
+                time_to_restore_ms: figures.time_to_restore.map(to_millis),
+            }
+        });
+        Ok(v1::DeliveryMetrics {
+            days,
+            fleets: fleets.collect(),
+            truncated,
+        })
+    }
+
+    /// The rollouts that the caller may see, and whether the scan stopped early. Blocks.
+    fn rollouts_by_fleet(
+        &self,
+        view: &FarmView,
+        caller: &ApiCaller,
+        query: &ArchiveQuery,
+    ) -> Result<(RolloutsByFleet, bool), ArchiveError> {
+        // The filter sees every summary, which saves reading them again by id.
+        let summaries = RefCell::new(Vec::new());
+        let collect = |id: Seq, rollout: &RolloutSummary| {
+            if caller.can_view_record(view, &rollout.team, id) {
+                summaries.borrow_mut().push(rollout.clone());
+            }
+            false
+        };
+        let page = self
+            .archive
+            .list_by_id(query, caller.own_teams(), collect)?;
+        let summaries: Vec<RolloutSummary> = summaries.into_inner();
+        let runs = summaries.iter().filter_map(|one| building_run(view, one));
+        let finished_runs = self.archive.summaries::<RunSummary>(runs.map(|id| id.0))?;
+        let start_of = |id: RunId| match view.runs().get(&id) {
+            Some(open) => Some(open.started_at),
+            None => finished_runs.get(&id.0).map(|run| run.began),
+        };
+        let mut by_fleet = RolloutsByFleet::new();
+        for summary in summaries.into_iter().rev() {
+            let Some(outcome) = summary.outcome else {
+                continue;
+            };
+            let rollout = FinishedRollout {
+                outcome,
+                began: summary.began,
+                ended: summary.ended,
+                run_started: building_run(view, &summary).and_then(start_of),
+            };
+            by_fleet.entry(summary.fleet).or_default().push(rollout);
+        }
+        Ok((by_fleet, page.stopped.is_some()))
+    }
+}
+
+/// The run that built a rollout's new version. A rollout that a user started has no run of its own.
+fn building_run(view: &FarmView, rollout: &RolloutSummary) -> Option<RunId> {
+    let version = view.versions().get(rollout.new_version.as_ref()?);
+    version.map(|version| version.run).or(rollout.run)
+}

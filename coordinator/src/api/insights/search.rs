@@ -1,0 +1,311 @@
+//! Finds what a text names. Runs, rollouts and packages are read through the API as the caller.
+
+use oast_model::ids::{RolloutId, RunId};
+use oast_model::ledger::{FleetRecord, ImageVersion, Ledger, RolloutPhase, VersionSource};
+use oast_model::names::scoped;
+use oast_model::principal::AccessVerb;
+use oast_proto::v1::fleets_server::Fleets;
+use oast_proto::v1::images_server::Images;
+use oast_proto::v1::runs_server::Runs;
+use oast_proto::{fault, v1};
+use tonic::{Code, Request, Status};
+
+use crate::api::auth::ApiCaller;
+use crate::api::{ApiService, sharing};
+use crate::status;
+
+/// Maximum length of a query in bytes.
+const QUERY_MAX: usize = 255;
+/// Maximum number of hits of each kind.
+const HITS_MAX: usize = 20;
+/// Minimum number of digits that name a commit.
+const COMMIT_MIN: usize = 7;
+
+impl ApiService {
+    pub(super) async fn search_farm(
+        &self,
+        caller: &ApiCaller,
+        query: &str,
+    ) -> Result<v1::SearchResults, Status> {
+        caller.may_somewhere(AccessVerb::View)?;
+        let query = query.trim();
+        if query.is_empty() || query.len() > QUERY_MAX {
+            let message = format!("enter 1 to {QUERY_MAX} bytes to search for");
+            return Err(status::invalid("query", message));
+        }
+        // Listing the pipelines also brings this member up to date.
+        let listing = v1::ListPipelinesRequest::default();
+        let pipelines = self.pipelines(caller.clone(), &listing).await?.pipelines;
+        let view = self.farm.view();
+        let lowercase = query.to_lowercase();
+        let mut results = v1::SearchResults::default();
+        let mut versions: Vec<&ImageVersion> = Vec::new();
+        if query.parse::<RunId>().is_ok() {
+            let run = query.to_owned();
+            let found = self.get_run(request_as(caller, v1::GetRunRequest { run }));
+            results.hits.extend(if_found(found.await)?.map(run_hit));
+        } else if query.parse::<RolloutId>().is_ok() {
+            let rollout = query.to_owned();
+            let found = self.get_rollout(request_as(caller, v1::GetRolloutRequest { rollout }));
+            results.hits.extend(if_found(found.await)?.map(rollout_hit));
+        } else if query.contains([':', '@']) {
+            // Packages are written with the same characters.
+            match sharing::find_readable(&view, query, caller) {
+                Ok(version) => versions.push(version),
+                Err(status) if fault::reason(&status).as_deref() == Some("AMBIGUOUS") => {
+                    return Err(status);
+                }
+                Err(_) => {}
+            }
+        } else if query.len() >= COMMIT_MIN && query.bytes().all(|b| b.is_ascii_hexdigit()) {
+            let request = v1::ListRunsRequest {
+                commit: lowercase.clone(),
+                page_size: super::to_count(HITS_MAX + 1),
+                ..v1::ListRunsRequest::default()
+            };
+            let runs = self.list_runs(request_as(caller, request)).await?;
+            add_hits(
+                &mut results,
+                runs.into_inner().runs.into_iter().map(run_hit),
+            );
+            versions = versions_of_commit(&view, caller, &lowercase);
+        }
+        let version_hits = versions.iter().map(|one| version_hit(caller, one));
+        add_hits(&mut results, version_hits);
+        results.deployments = find_deployments(&view, caller, &versions);
+        let is_identifier = !results.hits.is_empty();
+        add_name_hits(&mut results, &view, caller, pipelines, &lowercase);
+        let mut names = results.hits.iter().map(|hit| hit.name.as_str());
+        let is_name = names.any(|name| name == lowercase || scoped::bare(name) == lowercase);
+        if !is_identifier && !is_name {
+            self.add_package_hits(&mut results, caller, query).await;
+        }
+        Ok(results)
+    }
+
+    async fn add_package_hits(
+        &self,
+        results: &mut v1::SearchResults,
+        caller: &ApiCaller,
+        query: &str,
+    ) {
+        let request = v1::FindInstancesRequest {
+            package: query.to_owned(),
+            ..v1::FindInstancesRequest::default()
+        };
+        let found = match self.find_instances(request_as(caller, request)).await {
+            Ok(found) => found.into_inner(),
+            Err(status) => {
+                let warning = format!("packages were not searched: {}", status.message());
+                results.warnings.push(warning);
+                return;
+            }
+        };
+        if found.truncated {
+            let warning = format!("only the first {} packages are shown", found.packages.len());
+            results.warnings.push(warning);
+        }
+        if !found.unlisted.is_empty() {
+            let count = found.unlisted.len();
+            results.warnings.push(format!(
+                "the package lists of {count} of the deployed versions are missing or cover only system packages"
+            ));
+        }
+        results.packages = found.packages;
+    }
+}
+
+fn request_as<T>(caller: &ApiCaller, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.extensions_mut().insert(caller.clone());
+    request
+}
+
+fn if_found<T>(result: Result<tonic::Response<T>, Status>) -> Result<Option<T>, Status> {
+    match result {
+        Ok(response) => Ok(Some(response.into_inner())),
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        Err(status) => Err(status),
+    }
+}
+
+/// Adds hits of one kind, up to the limit.
+fn add_hits(results: &mut v1::SearchResults, mut hits: impl Iterator<Item = v1::SearchHit>) {
+    results.hits.extend(hits.by_ref().take(HITS_MAX));
+    if let Some(omitted) = hits.next() {
+        let warning = format!("only the first {HITS_MAX} {}s are shown", omitted.kind);
+        results.warnings.push(warning);
+    }
+}
+
+fn run_hit(run: v1::Run) -> v1::SearchHit {
+    v1::SearchHit {
+        kind: "run".into(),
+        name: run.id,
+        team: run.team,
+        detail: match run.subject.is_empty() {
+            true => run.pipeline,
+            false => run.subject,
+        },
+        status: run.status,
+    }
+}
+
+fn rollout_hit(rollout: v1::Rollout) -> v1::SearchHit {
+    v1::SearchHit {
+        kind: "rollout".into(),
+        detail: format!("{} to {}", rollout.new_release(), rollout.fleet),
+        name: rollout.id,
+        team: rollout.team,
+        status: rollout.status,
+    }
+}
+
+fn version_hit(caller: &ApiCaller, version: &ImageVersion) -> v1::SearchHit {
+    v1::SearchHit {
+        kind: "version".into(),
+        name: caller.name_of_version(version).to_string(),
+        team: version.team.to_string(),
+        detail: match caller.can_view(&version.team) {
+            true => format!("built by {}", version.run),
+            false => "shared read-only".to_owned(),
+        },
+        status: None,
+    }
+}
+
+/// Adds the fleets, pipelines and images whose names contain the text, the shortest names first.
+fn add_name_hits(
+    results: &mut v1::SearchResults,
+    view: &Ledger,
+    caller: &ApiCaller,
+    pipelines: Vec<v1::Pipeline>,
+    text: &str,
+) {
+    let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+    let fleets = fleets.filter(|fleet| caller.can_view(&fleet.spec.team));
+    let fleets = fleets.map(|fleet| v1::SearchHit {
+        kind: "fleet".into(),
+        name: fleet.spec.name.to_string(),
+        team: fleet.spec.team.to_string(),
+        detail: fleet
+            .good_release()
+            .map_or_else(String::new, |release| format!("runs {release}")),
+        status: None,
+    });
+    let pipelines = pipelines.into_iter().map(|pipeline| v1::SearchHit {
+        kind: "pipeline".into(),
+        name: pipeline.name,
+        team: pipeline.team,
+        detail: String::new(),
+        status: pipeline.status,
+    });
+    let images = view.images().iter().map(|(_, image)| image);
+    let images = images.filter(|image| image.is_readable_by(&caller.principal));
+    let images = images.map(|image| v1::SearchHit {
+        kind: "image".into(),
+        name: match caller.can_view(&image.team) {
+            true => image.name.to_string(),
+            false => image.shared_name().to_string(),
+        },
+        team: image.team.to_string(),
+        ..v1::SearchHit::default()
+    });
+    let kinds: [Vec<v1::SearchHit>; 3] = [fleets.collect(), pipelines.collect(), images.collect()];
+    let (team, part) = scoped::split(text);
+    for mut hits in kinds {
+        hits.retain(|hit| {
+            team.is_none_or(|team| team == hit.team) && scoped::bare(&hit.name).contains(part)
+        });
+        hits.sort_by_key(|hit| scoped::bare(&hit.name).len());
+        add_hits(results, hits.into_iter());
+    }
+}
+
+fn versions_of_commit<'v>(
+    view: &'v Ledger,
+    caller: &ApiCaller,
+    digits: &str,
+) -> Vec<&'v ImageVersion> {
+    let versions = view.versions().iter().rev().map(|(_, version)| version);
+    let versions = versions.filter(|version| {
+        let commit = version.commit.as_deref().unwrap_or_default();
+        commit.starts_with(digits) && caller.can_view(&version.team)
+    });
+    versions.collect()
+}
+
+/// The caller's fleets that run or receive an image of these versions.
+fn find_deployments(
+    view: &Ledger,
+    caller: &ApiCaller,
+    versions: &[&ImageVersion],
+) -> Vec<v1::FleetDeployment> {
+    let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
+    let fleets = fleets.filter(|fleet| caller.can_view(&fleet.spec.team));
+    let deployments = fleets.filter_map(|fleet| {
+        let states = versions.iter();
+        let states = states.filter_map(|version| DeploymentState::of(view, fleet, version));
+        Some(v1::FleetDeployment {
+            state: states.min()?.as_str().to_owned(),
+            fleet: fleet.spec.name.to_string(),
+            version: fleet.good.iter().map(ToString::to_string).collect(),
+        })
+    });
+    deployments.collect()
+}
+
+/// How a fleet relates to a version, the closest relation first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum DeploymentState {
+    Deployed,
+    Deploying,
+    Superseded,
+    NotDeployed,
+}
+
+impl DeploymentState {
+    /// `None` if the fleet has nothing to do with the version's image.
+    fn of(view: &Ledger, fleet: &FleetRecord, version: &ImageVersion) -> Option<DeploymentState> {
+        let wanted = &version.version;
+        let rollout = fleet.active.and_then(|id| view.rollouts().get(&id));
+        if fleet.good.as_ref() == Some(wanted) {
+            return Some(DeploymentState::Deployed);
+        }
+        if rollout.is_some_and(|one| one.to == *wanted && one.phase != RolloutPhase::RollingBack) {
+            return Some(DeploymentState::Deploying);
+        }
+        let target = fleet.target.as_ref().map(|target| &target.version);
+        let current = fleet.good.as_ref().or(target)?;
+        if current.image != wanted.image {
+            return None;
+        }
+        let stable = fleet
+            .good
+            .as_ref()
+            .and_then(|good| view.versions().get(good));
+        let is_later = stable.is_some_and(|stable| {
+            stable.version.number > wanted.number && has_same_branch(stable, version)
+        });
+        Some(match is_later {
+            true => DeploymentState::Superseded,
+            false => DeploymentState::NotDeployed,
+        })
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            DeploymentState::Deployed => "deployed",
+            DeploymentState::Deploying => "deploying",
+            DeploymentState::Superseded => "superseded",
+            DeploymentState::NotDeployed => "not_deployed",
+        }
+    }
+}
+
+fn has_same_branch(a: &ImageVersion, b: &ImageVersion) -> bool {
+    let (Some(a), Some(b)) = (&a.published, &b.published) else {
+        return false;
+    };
+    a.source == b.source && a.source != VersionSource::Upload
+}
