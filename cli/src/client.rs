@@ -22,6 +22,7 @@ use oast_proto::v1::changes_client::ChangesClient;
 use oast_proto::v1::diagnosis_client::DiagnosisClient;
 use oast_proto::v1::fleets_client::FleetsClient;
 use oast_proto::v1::images_client::ImagesClient;
+use oast_proto::v1::insights_client::InsightsClient;
 use oast_proto::v1::operator_client::OperatorClient;
 use oast_proto::v1::resources_client::ResourcesClient;
 use oast_proto::v1::runs_client::RunsClient;
@@ -124,6 +125,7 @@ services! {
     images: ImagesClient;
     fleets: FleetsClient;
     diagnosis: DiagnosisClient;
+    insights: InsightsClient;
     resources: ResourcesClient;
     operator: OperatorClient;
     changes: ChangesClient;

@@ -16,6 +16,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "logs",
             "cancel",
             "retry",
+            "pipeline",
             "bake",
             "image",
             "packer",
@@ -23,12 +24,14 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     (
         "Deploy them",
-        &["fleet", "rollout", "apply", "resource", "secret", "notify"],
+        &[
+            "fleet", "rollout", "compare", "apply", "resource", "secret", "notify",
+        ],
     ),
     (
         "Browse and sign in",
         &[
-            "list", "show", "login", "logout", "whoami", "context", "audit",
+            "search", "list", "show", "login", "logout", "whoami", "context", "audit",
         ],
     ),
     (

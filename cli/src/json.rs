@@ -92,6 +92,47 @@ shapes! {
         gallery_versions: u32, bake_vm_ms: u64, instance_ms: u64,
     }
     PipelineBranch { branch: String, is_default: bool, run: String, status: Option<StatusSummary> }
+    PipelineHistory {
+        pipeline: Option<Pipeline>, branch: String, runs: Vec<TimedRun>, slowdowns: Vec<Slowdown>,
+        steps: Vec<StepStatistics>, inputs: Vec<PipelineInput>,
+    }
+    TimedRun {
+        run: Option<Run>, queue_ms: u64, source_ms: u64, steps_ms: u64, disk_ms: u64, test_ms: u64,
+        publish_ms: u64, cached_steps: u32, executed_steps: u32, misses: Vec<CacheMiss>, built: bool,
+    }
+    CacheMiss { step: String, reason: String }
+    Slowdown { name: String, is_step: bool, run: String, commit: String, before_ms: u64, after_ms: u64 }
+    StepStatistics {
+        title: String, executed: u32, cached: u32, latest_ms: Option<u64>, median_ms: Option<u64>,
+    }
+    PipelineInput {
+        name: String, kind: String, default_value: Option<String>, required: bool, description: String,
+    }
+    ReleaseComparison {
+        from: Option<ComparedRelease>, to: Option<ComparedRelease>, commits: Option<CommitRange>,
+        commits_note: String, settings: Vec<String>, settings_note: String,
+        packages: Vec<PackageDifference>, package_count: u32, packages_note: String,
+        files: Vec<FileDifference>, file_count: u32, files_note: String,
+    }
+    ComparedRelease {
+        version: String, fleet: String, revision: u64, disk_size: u64, commit: Option<Commit>,
+    }
+    Commit { id: String, subject: String, author: String, at_ms: u64, run: String, dirty: bool }
+    CommitRange {
+        added: Vec<Commit>, removed: Vec<Commit>, added_count: u32, removed_count: u32, complete: bool,
+    }
+    PackageDifference { name: String, arch: String, change: String, from: String, to: String }
+    FileDifference { path: String, change: String, details: Vec<String>, from_size: u64, to_size: u64 }
+    SearchResults {
+        hits: Vec<SearchHit>, deployments: Vec<FleetDeployment>, packages: Vec<PackageUse>,
+        warnings: Vec<String>,
+    }
+    SearchHit { kind: String, name: String, team: String, detail: String, status: Option<StatusSummary> }
+    FleetDeployment { fleet: String, version: String, state: String }
+    FleetDelivery {
+        fleet: String, team: String, deployments: u32, changes: u32, failed_changes: u32,
+        lead_time_ms: Option<u64>, time_to_restore_ms: Option<u64>,
+    }
     RunFleet { fleet: String, turn: u32, result: String, rollout: String, reason: String }
     Task {
         id: String, kind: String, name: String, phase: String, waiting: String, reason: String,

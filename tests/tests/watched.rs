@@ -3,6 +3,7 @@
 //! every page follows what happens. In the end every documented command is typed.
 
 mod documented;
+mod insights;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -73,6 +74,7 @@ fn watch(farm: &Quickstart, server: &Watcher, promtool: &Path, browser: &Browser
     server.every_rule_is_evaluated()?;
     server.every_panel_shows_something()?;
     server.nobody_is_alarmed_without_a_reason()?;
+    insights::describe_the_demo(farm)?;
     judged_child(browser.open("pages", farm)?, "")?;
     documented::everything(farm)
 }

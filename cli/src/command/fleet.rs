@@ -2,6 +2,7 @@
 
 mod adopt;
 pub(super) mod commands;
+mod delivery;
 mod exec;
 mod logs;
 mod promote;
@@ -50,6 +51,8 @@ enum FleetCommand {
     Exec(exec::ExecArgs),
     /// Show CPU, memory, restarts and errors per release and instance
     Top(top::TopArgs),
+    /// Show deployment frequency, lead time, failure rate and time to restore
+    Delivery(delivery::DeliveryArgs),
     /// Show the unit states and last log lines that were stored from failed instances
     Evidence(evidence::EvidenceArgs),
     /// Replace instances with new ones of the same version, within the budget
@@ -83,6 +86,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             FleetCommand::Logs(args) => logs::logs(connect, output, args).await,
             FleetCommand::Exec(args) => exec::exec(connect, args).await,
             FleetCommand::Top(args) => top::top(connect, output, args).await,
+            FleetCommand::Delivery(args) => delivery::run(connect, output, args).await,
             FleetCommand::Evidence(args) => evidence::list(connect, output, args).await,
             FleetCommand::List => list(connect, output).await,
             FleetCommand::Show {

@@ -1,12 +1,52 @@
-//! `oast list pipelines` and `oast show pipeline`: the status of pipelines, branch by branch.
+//! `oast pipeline`: the status of pipelines, branch by branch, and their history.
+
+mod history;
 
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
+use super::block_on;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{OutputArgs, or_dash, table};
+
+/// Inspect pipelines, their branches and their build times
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: PipelineCommand,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum PipelineCommand {
+    /// List pipelines with the status of each branch
+    List,
+    /// Show the status of a pipeline's branches
+    Show {
+        /// Pipeline name
+        #[arg(value_name = "PIPELINE")]
+        name: String,
+    },
+    /// Show the duration of recent runs by stage, what became slower, and why steps missed the cache
+    History(history::HistoryArgs),
+}
+
+/// Runs an `oast pipeline` subcommand.
+pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
+    let (connect, output) = (&args.connect, args.output);
+    block_on(async {
+        match &args.command {
+            PipelineCommand::List => list(connect, output, None).await,
+            PipelineCommand::Show { name } => list(connect, output, Some(name)).await,
+            PipelineCommand::History(args) => history::run(connect, output, args).await,
+        }
+    })
+}
 
 /// Lists all pipelines, or those with this name.
 pub async fn list(

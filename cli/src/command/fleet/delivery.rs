@@ -1,0 +1,74 @@
+//! `oast fleet delivery`: how often, how fast and how safely changes reach fleets.
+
+use oast_daemon::exit::ProcessExit;
+use oast_proto::v1;
+
+use crate::context::ConnectArgs;
+use crate::json;
+use crate::output::{OutputArgs, note, span, table};
+
+/// The arguments of `oast fleet delivery`.
+#[derive(Debug, clap::Args)]
+pub struct DeliveryArgs {
+    /// Fleet name [default: all fleets]
+    fleet: Option<String>,
+    /// Length of the period, which ends now
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=365))]
+    days: u32,
+}
+
+/// Runs `oast fleet delivery`.
+pub async fn run(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    args: &DeliveryArgs,
+) -> anyhow::Result<ProcessExit> {
+    let request = v1::GetDeliveryMetricsRequest {
+        team: connect.explicit_team().unwrap_or_default(),
+        fleet: args.fleet.clone().unwrap_or_default(),
+        days: args.days,
+    };
+    let metrics = connect
+        .client()?
+        .call(|member| {
+            let request = request.clone();
+            async move { member.insights().get_delivery_metrics(request).await }
+        })
+        .await?;
+    if metrics.truncated {
+        note("warning: this period has too many rollouts, so only the newest are counted");
+    }
+    let fleets = metrics.fleets.iter().cloned();
+    let fleets: Vec<json::FleetDelivery> = fleets.map(Into::into).collect();
+    let empty = "There are no fleets yet.";
+    output.list(
+        &fleets,
+        |one| &one.fleet,
+        empty,
+        |_| metrics_table(&metrics),
+    )?;
+    Ok(ProcessExit::Ok)
+}
+
+fn metrics_table(metrics: &v1::DeliveryMetrics) -> String {
+    let dash = || "-".to_owned();
+    let rows = metrics.fleets.iter().map(|fleet| {
+        [
+            fleet.fleet.clone(),
+            fleet.deployments.to_string(),
+            fleet.frequency(metrics.days),
+            fleet.lead_time_ms.map_or_else(dash, span),
+            fleet.failure_rate().unwrap_or_else(dash),
+            fleet.time_to_restore_ms.map_or_else(dash, span),
+        ]
+    });
+    let heads = [
+        "FLEET",
+        "DEPLOYED",
+        "FREQUENCY",
+        "LEAD TIME",
+        "FAILURE RATE",
+        "TIME TO RESTORE",
+    ];
+    table(heads, rows)
+}

@@ -1,0 +1,146 @@
+//! `oast pipeline history`: the durations and cache misses of a branch's recent runs.
+
+use std::fmt::Write as _;
+
+use oast_daemon::exit::ProcessExit;
+use oast_proto::v1;
+
+use crate::context::ConnectArgs;
+use crate::json;
+use crate::output::{self, OutputArgs, or_dash, plain, short, span, table};
+
+/// The arguments of `oast pipeline history`.
+#[derive(Debug, clap::Args)]
+pub struct HistoryArgs {
+    /// Pipeline name
+    #[arg(value_name = "PIPELINE")]
+    name: String,
+    /// Branch to show [default: the default branch]
+    #[arg(long, value_name = "BRANCH")]
+    branch: Option<String>,
+    /// Show the runs of uploaded files instead of a branch
+    #[arg(long, conflicts_with = "branch")]
+    uploads: bool,
+    /// Maximum number of runs
+    #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=100))]
+    limit: u32,
+}
+
+/// Runs `oast pipeline history`.
+pub async fn run(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    args: &HistoryArgs,
+) -> anyhow::Result<ProcessExit> {
+    let request = v1::GetPipelineHistoryRequest {
+        pipeline: args.name.clone(),
+        team: connect.explicit_team().unwrap_or_default(),
+        branch: args.branch.clone().unwrap_or_default(),
+        uploads: args.uploads,
+        limit: args.limit,
+    };
+    let history = connect
+        .client()?
+        .call(|member| {
+            let request = request.clone();
+            async move { member.insights().get_pipeline_history(request).await }
+        })
+        .await?;
+    let value = json::PipelineHistory::from(history.clone());
+    output.one(&args.name, &value, || render_history(&history))?;
+    Ok(ProcessExit::Ok)
+}
+
+fn render_history(history: &v1::PipelineHistory) -> String {
+    let source = match history.branch.as_str() {
+        "" => "uploaded files".to_owned(),
+        branch => format!("branch {}", plain(branch)),
+    };
+    let runs = history.runs.iter();
+    let runs: Vec<(&v1::TimedRun, &v1::Run)> = runs
+        .filter_map(|timed| Some((timed, timed.run.as_ref()?)))
+        .collect();
+    if runs.is_empty() {
+        return format!("No run of {source} has finished.\n");
+    }
+    let mut text = format!("Runs of {source}, without rollouts and approvals:\n");
+    let rows = runs.iter().map(|(timed, run)| {
+        let steps = timed.cached_steps + timed.executed_steps;
+        [
+            run.id.clone(),
+            or_dash(short(&run.commit)),
+            output::state(run.status.as_ref(), &run.phase).replace('_', " "),
+            span(timed.total_ms()),
+            span(timed.queue_ms),
+            span(timed.steps_ms),
+            span(timed.disk_ms),
+            span(timed.test_ms),
+            format!("{}/{steps}", timed.cached_steps),
+        ]
+    });
+    let heads = [
+        "RUN", "COMMIT", "STATUS", "TOTAL", "QUEUE", "STEPS", "DISK", "TEST", "CACHED",
+    ];
+    text.push_str(&table(heads, rows));
+    if runs.iter().any(|(timed, _)| !timed.misses.is_empty()) {
+        text.push_str("\nCache misses:\n");
+    }
+    for (timed, run) in &runs {
+        for miss in &timed.misses {
+            let (step, reason) = (plain(&miss.step), plain(&miss.reason));
+            let _ = writeln!(text, "  {}  {step}: {reason}", plain(&run.id));
+        }
+    }
+    if !history.slowdowns.is_empty() {
+        text.push('\n');
+    }
+    for slowdown in &history.slowdowns {
+        let _ = writeln!(text, "{}", plain(&describe_slowdown(slowdown)));
+    }
+    text
+}
+
+fn describe_slowdown(slowdown: &v1::Slowdown) -> String {
+    let place = match slowdown.commit.as_str() {
+        "" => slowdown.run.clone(),
+        commit => format!("{} ({})", short(commit), slowdown.run),
+    };
+    let (before, after) = (span(slowdown.before_ms), span(slowdown.after_ms));
+    let subject = slowdown.subject();
+    format!("{subject} grew from {before} to {after} at {place}.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_ends_with_cache_misses_and_slowdowns() {
+        let history = v1::PipelineHistory {
+            branch: "main".into(),
+            runs: vec![v1::TimedRun {
+                run: Some(v1::Run {
+                    id: "r-7".into(),
+                    ..v1::Run::default()
+                }),
+                misses: vec![v1::CacheMiss {
+                    step: "make\u{1b}[31m".into(),
+                    reason: "file a changed since r-5".into(),
+                }],
+                ..v1::TimedRun::default()
+            }],
+            slowdowns: vec![v1::Slowdown {
+                name: "test".into(),
+                run: "r-7".into(),
+                before_ms: 1000,
+                after_ms: 9000,
+                ..v1::Slowdown::default()
+            }],
+            ..v1::PipelineHistory::default()
+        };
+        let text = render_history(&history);
+        let end = "\nCache misses:\n  r-7  make: file a changed since r-5\n\n\
+                   The test stage grew from 1.0s to 9.0s at r-7.\n";
+        assert!(text.ends_with(end), "{text}");
+    }
+}
