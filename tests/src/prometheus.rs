@@ -129,7 +129,9 @@ impl Prometheus {
                 let expr = target["expr"].as_str().context("an expression")?;
                 let expr = expr
                     .replace("$__rate_interval", "5m")
-                    .replace("$team", ".*");
+                    .replace("$team", ".*")
+                    .replace("$pipeline", ".*")
+                    .replace("$fleet", ".*");
                 asked += 1;
                 if self.query(&expr)?.is_empty() {
                     empty.insert(title, expr);

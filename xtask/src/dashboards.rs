@@ -86,6 +86,17 @@ struct PanelRow {
     panels: Vec<DashboardPanel>,
 }
 
+/// The variables by which dashboards filter: the label, its title, and the series that list its values.
+const FILTERS: [(&str, &str, &str); 3] = [
+    ("team", "Team", "oast_runs_total"),
+    (
+        "pipeline",
+        "Pipeline",
+        "oast_pipeline_runs_total{team=~\"$team\"}",
+    ),
+    ("fleet", "Fleet", "oast_fleet_status{team=~\"$team\"}"),
+];
+
 /// One page.
 #[derive(Clone, Debug)]
 struct Dashboard {
@@ -93,7 +104,7 @@ struct Dashboard {
     uid: &'static str,
     title: &'static str,
     help: &'static str,
-    /// Whether it can be filtered by team.
+    /// Whether it can be filtered by team, and by the other [`FILTERS`] that its queries use.
     by_team: bool,
     rows: Vec<PanelRow>,
 }
@@ -235,13 +246,17 @@ impl Dashboard {
             "type": "datasource",
             "query": "prometheus",
         })];
-        if self.by_team {
+        let queries = json!(panels).to_string();
+        for (name, label, metric) in FILTERS {
+            if !self.by_team || (name != "team" && !queries.contains(&format!("${name}"))) {
+                continue;
+            }
             variables.push(json!({
-                "name": "team",
-                "label": "Team",
+                "name": name,
+                "label": label,
                 "type": "query",
                 "datasource": {"type": "prometheus", "uid": "${datasource}"},
-                "query": "label_values(oast_runs_total, team)",
+                "query": format!("label_values({metric}, {name})"),
                 "multi": true,
                 "includeAll": true,
                 "allValue": ".*",

@@ -5,6 +5,10 @@ use super::{Dashboard, DashboardPanel, PanelRow, PanelUnit, row};
 /// Filters a metric with a `team` label to the selected teams.
 const TEAM: &str = "{team=~\"$team\"}";
 
+/// The same for a metric of pipelines, and for one of fleets.
+const PIPELINE: &str = "{team=~\"$team\", pipeline=~\"$pipeline\"}";
+const FLEET: &str = "{team=~\"$team\", fleet=~\"$fleet\"}";
+
 /// All dashboards.
 pub fn all() -> Vec<Dashboard> {
     vec![
@@ -26,6 +30,16 @@ fn rate(metric: &str, selector: &str, by: &str) -> String {
 /// Rare events are counted over a window, because a rate per second hides them.
 fn per_hour(metric: &str, selector: &str, by: &str) -> String {
     format!("sum by ({by}) (increase({metric}{selector}[1h]))")
+}
+
+fn per_day(metric: &str, selector: &str, by: &str) -> String {
+    format!("sum by ({by}) (increase({metric}{selector}[1d]))")
+}
+
+/// The rollouts of each selected fleet in the day before each point whose outcome matches.
+fn daily_rollouts(outcome: &str) -> String {
+    let selector = FLEET.replace('}', &format!(", outcome{outcome}}}"));
+    per_day("oast_fleet_rollouts_total", &selector, "fleet")
 }
 
 /// A quantile of the observations in the day before each point.
@@ -82,7 +96,7 @@ fn now() -> PanelRow {
                 "Fleets whose status is a warning or critical, such as revoked, degraded or paused.",
             )
             .with_query(
-                "sum(oast_fleet_status{team=~\"$team\", level=~\"warning|critical\"}) or vector(0)",
+                "sum(oast_fleet_status{team=~\"$team\", fleet=~\"$fleet\", level=~\"warning|critical\"}) or vector(0)",
                 "fleets",
             ),
             DashboardPanel::number(
@@ -105,16 +119,20 @@ fn delivery() -> PanelRow {
             DashboardPanel::lines("Runs per hour", PanelUnit::Count, "Runs that ended in the hour before each point, by outcome: `failed` is the recipe's fault, `errored` is the farm's.")
                 .with_query(per_hour("oast_runs_total", TEAM, "outcome"), "{{outcome}}"),
             DashboardPanel::lines("Failed runs per hour", PanelUnit::Count, "Runs of each pipeline that failed or errored in the hour before each point.")
-                .with_query(per_hour("oast_pipeline_runs_total", "{team=~\"$team\", outcome!=\"succeeded\"}", "team, pipeline"), "{{team}} {{pipeline}}"),
+                .with_query(per_hour("oast_pipeline_runs_total", "{team=~\"$team\", pipeline=~\"$pipeline\", outcome!=\"succeeded\"}", "team, pipeline"), "{{team}} {{pipeline}}"),
+            DashboardPanel::lines("Runs per day", PanelUnit::Count, "Runs of each pipeline that ended in the day before each point.")
+                .with_query(per_day("oast_pipeline_runs_total", PIPELINE, "team, pipeline"), "{{team}} {{pipeline}}"),
             DashboardPanel::lines("Default branches", PanelUnit::Count, "The status of each pipeline's default branch.")
-                .with_query("max by (team, pipeline, state) (oast_pipeline_status{team=~\"$team\"})", "{{team}} {{pipeline}}: {{state}}"),
+                .with_query("max by (team, pipeline, state) (oast_pipeline_status{team=~\"$team\", pipeline=~\"$pipeline\"})", "{{team}} {{pipeline}}: {{state}}"),
             DashboardPanel::lines("Lead time", PanelUnit::Seconds, "Time from the start of a run until all its fleets ran its version, over the day before each point.")
                 .with_query(daily_quantile("0.5", "oast_delivery_duration_seconds", TEAM, "le"), "p50")
                 .with_query(daily_quantile("0.99", "oast_delivery_duration_seconds", TEAM, "le"), "p99"),
             DashboardPanel::lines("Deployments per day", PanelUnit::Count, "Changes that were deployed in the day before each point. Rollbacks do not count.")
-                .with_query("sum by (fleet) (increase(oast_fleet_rollouts_total{team=~\"$team\", outcome=\"deployed\"}[1d]))", "{{fleet}}"),
-            DashboardPanel::lines("Change failure rate", PanelUnit::Ratio, "Share of a day's changes that failed or were rolled back, automatically or by hand.")
-                .with_query("clamp_max(sum(increase(oast_fleet_rollouts_total{team=~\"$team\", outcome!=\"deployed\"}[1d])) / sum(increase(oast_fleet_rollouts_total{team=~\"$team\", outcome!=\"reverted\"}[1d])), 1) or vector(0)", "all teams"),
+                .with_query(daily_rollouts("=\"deployed\""), "{{fleet}}"),
+            DashboardPanel::lines("Rollbacks per day", PanelUnit::Count, "Changes that failed or were rolled back in the day before each point.")
+                .with_query(daily_rollouts("!=\"deployed\""), "{{fleet}}"),
+            DashboardPanel::lines("Change failure rate", PanelUnit::Ratio, "Share of each fleet's changes in the day before each point that failed or were rolled back, automatically or by hand.")
+                .with_query(format!("clamp_max({} / ({} > 0), 1) or vector(0)", daily_rollouts("!=\"deployed\""), daily_rollouts("!=\"reverted\"")), "{{fleet}}"),
             DashboardPanel::lines("Time to restore", PanelUnit::Seconds, "Time from the start of a failed rollout or a manual rollback until the fleet ran its previous version, over the day before each point.")
                 .with_query(daily_quantile("0.5", "oast_rollout_duration_seconds", "{outcome=\"rolled_back\"}", "le"), "p50")
                 .with_query(daily_quantile("0.99", "oast_rollout_duration_seconds", "{outcome=\"rolled_back\"}", "le"), "p99"),
@@ -142,21 +160,21 @@ fn service() -> PanelRow {
             )
             .quantiles("oast_http_request_duration_seconds", "{kind=\"grpc\"}"),
             DashboardPanel::lines(
-                "Webhooks",
-                PanelUnit::PerSecond,
+                "Webhooks per hour",
+                PanelUnit::Count,
                 "Webhook deliveries by result.",
             )
             .with_query(
-                rate("oast_webhook_deliveries_total", "", "result"),
+                per_hour("oast_webhook_deliveries_total", "", "result"),
                 "{{result}}",
             ),
             DashboardPanel::lines(
-                "Statuses and notifications",
-                PanelUnit::PerSecond,
+                "Statuses and notifications per hour",
+                PanelUnit::Count,
                 "Attempts to deliver them, by result.",
             )
             .with_query(
-                "sum by (result) (rate(oast_outbox_deliveries_total[$__rate_interval])) or vector(0)",
+                "sum by (result) (increase(oast_outbox_deliveries_total[1h])) or vector(0)",
                 "{{result}}",
             ),
             DashboardPanel::lines(
@@ -214,10 +232,10 @@ fn queue() -> Dashboard {
             row(
                 "Leases",
                 vec![
-                    DashboardPanel::lines("Leases", PanelUnit::PerSecond, "Leases granted, and leases expired because a worker was unresponsive.")
-                        .with_query(rate("oast_leases_total", "", "event"), "{{event}}"),
-                    DashboardPanel::lines("Stale reports", PanelUnit::PerSecond, "Reports rejected because the task had been reassigned. A few are normal after a worker is lost.")
-                        .with_query("sum(rate(oast_stale_tokens_total[$__rate_interval]))", "refused"),
+                    DashboardPanel::lines("Leases per hour", PanelUnit::Count, "Leases granted, and leases expired because a worker was unresponsive.")
+                        .with_query(per_hour("oast_leases_total", "", "event"), "{{event}}"),
+                    DashboardPanel::lines("Stale reports per hour", PanelUnit::Count, "Reports rejected because the task had been reassigned. A few are normal after a worker is lost.")
+                        .with_query("sum(increase(oast_stale_tokens_total[1h]))", "refused"),
                 ],
             ),
         ],
@@ -234,8 +252,8 @@ fn bakes() -> Dashboard {
             row(
                 "Steps",
                 vec![
-                    DashboardPanel::lines("Steps", PanelUnit::PerSecond, "Steps of bakes by result; `cached` was not run again.")
-                        .with_query(rate("oast_bake_steps_total", "", "result"), "{{result}}"),
+                    DashboardPanel::lines("Steps per hour", PanelUnit::Count, "Steps of bakes by result; `cached` was not run again.")
+                        .with_query(per_hour("oast_bake_steps_total", "", "result"), "{{result}}"),
                     DashboardPanel::lines("Cached", PanelUnit::Ratio, "Share of steps served from the cache.")
                         .with_query("sum(rate(oast_bake_steps_total{result=\"cached\"}[$__rate_interval])) / sum(rate(oast_bake_steps_total[$__rate_interval]))", "cached"),
                     DashboardPanel::lines("Time of a step", PanelUnit::Seconds, "Median duration of executed steps, by kind.")
@@ -249,8 +267,8 @@ fn bakes() -> Dashboard {
                 vec![
                     DashboardPanel::lines("Kept", PanelUnit::Bytes, "Bytes of unpacked layers and of disks that a worker keeps.")
                         .with_query("sum by (instance, kind) (oast_worker_cache_bytes)", "{{instance}} {{kind}}"),
-                    DashboardPanel::lines("Removed", PanelUnit::PerSecond, "Layers and disks evicted from a worker's cache. Enlarge the cache if evicted entries are needed again.")
-                        .with_query(rate("oast_worker_cache_evicted_total", "", "instance, kind"), "{{instance}} {{kind}}"),
+                    DashboardPanel::lines("Evictions per hour", PanelUnit::Count, "Layers and disks evicted from a worker's cache. Enlarge the cache if evicted entries are needed again.")
+                        .with_query(per_hour("oast_worker_cache_evicted_total", "", "instance, kind"), "{{instance}} {{kind}}"),
                 ],
             ),
         ],
@@ -268,9 +286,9 @@ fn rollouts() -> Dashboard {
                 "Fleets",
                 vec![
                     DashboardPanel::lines("Status", PanelUnit::Count, "The status of each fleet.")
-                        .with_query("max by (fleet, state) (oast_fleet_status{team=~\"$team\"})", "{{fleet}}: {{state}}"),
+                        .with_query("max by (fleet, state) (oast_fleet_status{team=~\"$team\", fleet=~\"$fleet\"})", "{{fleet}}: {{state}}"),
                     DashboardPanel::lines("In service", PanelUnit::Ratio, "Serving instances of each fleet, as a share of its declared size.")
-                        .with_query("sum by (fleet) (oast_fleet_serving_instances{team=~\"$team\"}) / sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\"})", "{{fleet}}"),
+                        .with_query("sum by (fleet) (oast_fleet_serving_instances{team=~\"$team\", fleet=~\"$fleet\"}) / sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\", fleet=~\"$fleet\"})", "{{fleet}}"),
                     DashboardPanel::lines("Instances", PanelUnit::Count, "Instances by state, as their provider shows them.")
                         .with_query("sum by (state) (oast_fleet_instances{team=~\"$team\"})", "{{state}}"),
                     DashboardPanel::lines("Age of images", PanelUnit::Seconds, "Age of the oldest version that a fleet of a team should run.")
@@ -281,31 +299,31 @@ fn rollouts() -> Dashboard {
                 "Releases",
                 vec![
                     DashboardPanel::lines("CPU", PanelUnit::Count, "Cores per instance of each release.")
-                        .with_query("sum by (fleet, release) (rate(oast_release_cpu_seconds_total{team=~\"$team\"}[$__rate_interval])) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                        .with_query("sum by (fleet, release) (rate(oast_release_cpu_seconds_total{team=~\"$team\", fleet=~\"$fleet\"}[$__rate_interval])) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\", fleet=~\"$fleet\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
                     DashboardPanel::lines("Memory", PanelUnit::Bytes, "Memory per instance of each release, without the page cache.")
-                        .with_query("sum by (fleet, release) (oast_release_memory_bytes{team=~\"$team\"}) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                        .with_query("sum by (fleet, release) (oast_release_memory_bytes{team=~\"$team\", fleet=~\"$fleet\"}) / (sum by (fleet, release) (oast_release_instances{team=~\"$team\", fleet=~\"$fleet\"}) > 0) or vector(0)", "{{fleet}} {{release}}"),
                     DashboardPanel::lines("Crashes per hour", PanelUnit::Count, "Restarts and OOM kills in the hour before each point.")
-                        .with_query("sum by (fleet, release) (increase(oast_release_restarts_total{team=~\"$team\"}[1h])) or vector(0)", "{{fleet}} {{release}} restarts")
-                        .with_query("sum by (fleet, release) (increase(oast_release_oom_kills_total{team=~\"$team\"}[1h])) or vector(0)", "{{fleet}} {{release}} OOM kills"),
+                        .with_query("sum by (fleet, release) (increase(oast_release_restarts_total{team=~\"$team\", fleet=~\"$fleet\"}[1h])) or vector(0)", "{{fleet}} {{release}} restarts")
+                        .with_query("sum by (fleet, release) (increase(oast_release_oom_kills_total{team=~\"$team\", fleet=~\"$fleet\"}[1h])) or vector(0)", "{{fleet}} {{release}} OOM kills"),
                     DashboardPanel::lines("Error lines", PanelUnit::PerSecond, "Log lines that report an error.")
-                        .with_query("sum by (fleet, release) (rate(oast_release_error_lines_total{team=~\"$team\"}[$__rate_interval])) or vector(0)", "{{fleet}} {{release}}"),
+                        .with_query("sum by (fleet, release) (rate(oast_release_error_lines_total{team=~\"$team\", fleet=~\"$fleet\"}[$__rate_interval])) or vector(0)", "{{fleet}} {{release}}"),
                     DashboardPanel::lines("Failed requests", PanelUnit::Ratio, "Share of the requests that failed, for fleets with `metrics`.")
-                        .with_query("sum by (fleet, release) (rate(oast_release_request_errors_total{team=~\"$team\"}[$__rate_interval])) / (sum by (fleet, release) (rate(oast_release_requests_total{team=~\"$team\"}[$__rate_interval])) > 0) or vector(0)", "{{fleet}} {{release}}"),
+                        .with_query("sum by (fleet, release) (rate(oast_release_request_errors_total{team=~\"$team\", fleet=~\"$fleet\"}[$__rate_interval])) / (sum by (fleet, release) (rate(oast_release_requests_total{team=~\"$team\", fleet=~\"$fleet\"}[$__rate_interval])) > 0) or vector(0)", "{{fleet}} {{release}}"),
                     DashboardPanel::lines("Outdated secrets", PanelUnit::Count, "Secrets of each fleet whose newest version is not rolled out.")
-                        .with_query("max by (fleet) (oast_fleet_outdated_secrets{team=~\"$team\"})", "{{fleet}}"),
+                        .with_query("max by (fleet) (oast_fleet_outdated_secrets{team=~\"$team\", fleet=~\"$fleet\"})", "{{fleet}}"),
                     DashboardPanel::lines("Autoscaling", PanelUnit::Count, "Size, demand and maximum of each fleet with `scale`.")
-                        .with_query("sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\"} and oast_fleet_max_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} size")
-                        .with_query("sum by (fleet) (oast_fleet_demand_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} demand")
-                        .with_query("sum by (fleet) (oast_fleet_max_instances{team=~\"$team\"}) or vector(0)", "{{fleet}} maximum"),
+                        .with_query("sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\", fleet=~\"$fleet\"} and oast_fleet_max_instances{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{fleet}} size")
+                        .with_query("sum by (fleet) (oast_fleet_demand_instances{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{fleet}} demand")
+                        .with_query("sum by (fleet) (oast_fleet_max_instances{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{fleet}} maximum"),
                 ],
             ),
             row(
                 "Rollouts",
                 vec![
                     DashboardPanel::lines("Open", PanelUnit::Count, "Rollouts that have not ended, by state.")
-                        .with_query("sum by (state) (oast_rollout_status{team=~\"$team\"}) or vector(0)", "{{state}}"),
+                        .with_query("sum by (state) (oast_rollout_status{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{state}}"),
                     DashboardPanel::lines("Ended per hour", PanelUnit::Count, "Rollouts that ended in the hour before each point; `reverted` is a manual rollback.")
-                        .with_query(per_hour("oast_fleet_rollouts_total", TEAM, "fleet, outcome"), "{{fleet}} {{outcome}}"),
+                        .with_query(per_hour("oast_fleet_rollouts_total", FLEET, "fleet, outcome"), "{{fleet}} {{outcome}}"),
                     DashboardPanel::lines("Time", PanelUnit::Seconds, "Median rollout duration over the day before each point, by outcome.")
                         .with_query(daily_quantile("0.5", "oast_rollout_duration_seconds", "", "le, outcome"), "{{outcome}}"),
                     DashboardPanel::lines("Failed gates per hour", PanelUnit::Count, "Gate evaluations that failed (`shut`) or had no result (`unknown`) in the hour before each point.")
@@ -439,8 +457,8 @@ fn cluster() -> Dashboard {
                         .quantiles("oast_raft_apply_duration_seconds", ""),
                     DashboardPanel::lines("Behind the leader", PanelUnit::Count, "Replication lag of each member, in log entries.")
                         .with_query("max by (member) (oast_raft_peer_lag_entries)", "{{member}}"),
-                    DashboardPanel::lines("Changes of leader", PanelUnit::PerSecond, "Changes of leader that members saw.")
-                        .with_query("max(rate(oast_raft_leader_changes_total[$__rate_interval]))", "changes"),
+                    DashboardPanel::lines("Leader changes per hour", PanelUnit::Count, "Changes of leader that members saw.")
+                        .with_query("max(increase(oast_raft_leader_changes_total[1h]))", "changes"),
                 ],
             ),
             row(
