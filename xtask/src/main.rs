@@ -69,7 +69,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   bench bakes      bakes beside those of the newest release; --rounds N (10), --from, --old
   bench boot       what booting adds to a machine step; --rounds N
   bench memory     memory of members after 10 runs of 400 steps
-  bench pages      pages in a real browser, and what open ones cost
+  bench pages      pages in a real browser, and what open ones cost, also with 10,000 runs and 200 fleets
   bench rollout    a rollout of twenty instances beside what they take anyway; --rounds N
   bench teams      50 teams with 20,000 instances, and a tenth: task starts, pages, memory; or --teams N
   bench scale      100,000 open tasks and 2,000 workers: memory, snapshot, restart

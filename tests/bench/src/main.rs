@@ -98,7 +98,9 @@ async fn main() -> Result<()> {
         return scale::scale(&options(args)?.oast, SIZE).await;
     }
     if args.first().is_some_and(|what| what == "pages") {
-        return pages::pages(&options(args)?.oast).await;
+        let oast = options(args)?.oast;
+        pages::pages(&oast).await?;
+        return teams::pages_of_large_farm(&oast).await;
     }
     if args.first().is_some_and(|what| what == "rollout") {
         let options = options(args)?;

@@ -10,6 +10,8 @@ const WATCHED_MS = 10000;
 
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--no-sandbox"] });
 const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
+const [, name, value] = process.env.OAST_COOKIE.match(/^([^=]+)=(.*)$/);
+await page.context().addCookies([{ name, value, url: base }]);
 const took = [];
 for (let round = 0; round < ROUNDS; round += 1) {
   const began = performance.now();

@@ -14,6 +14,7 @@ use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::from_worker::Message as Up;
 use oast_proto::worker::v1::to_worker::Message as Down;
 use oast_tests::api::call;
+use oast_tests::farm::Farm;
 use oast_tests::stage::Stage;
 use oast_tests::{http, need};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -35,6 +36,8 @@ const TOUCHED: usize = 10;
 const PAGES: usize = 200;
 /// They are watched for so long.
 const WATCHED: Duration = Duration::from_secs(10);
+/// The start of a successful response.
+const OK: &[u8] = b"HTTP/1.1 200";
 /// Starts of the command line.
 const STARTS: usize = 30;
 /// Debian's browser itself; the script of that name on PATH adds what no bench wants.
@@ -57,9 +60,9 @@ pub async fn pages(oast: &Path) -> Result<()> {
     stage.farm.apply(&declared()).await?;
     // The fleet's watcher is found within a turn of the leader.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let address = stage.farm.address(leader);
-    browser(&address, &run)?;
-    open_pages(&address, &run).await?;
+    let client = PageClient::sign_in(&stage.farm, leader).await?;
+    run_script(&client, "pages.mjs", &[&run, FLEET, &LINES.to_string()])?;
+    open_pages(&client, &run).await?;
     fleet.abort();
     stage.farm.finish().await
 }
@@ -179,50 +182,78 @@ async fn changing(address: String, token: String) -> Result<()> {
     }
 }
 
-/// Asks a real browser.
-fn browser(address: &str, run: &str) -> Result<()> {
+/// The session of a farm's administrator on one member.
+#[derive(Debug)]
+pub struct PageClient {
+    address: String,
+    /// `NAME=VALUE`.
+    cookie: String,
+}
+
+impl PageClient {
+    pub async fn sign_in(farm: &Farm, member: usize) -> Result<PageClient> {
+        let address = farm.address(member);
+        let form = format!("token={}", farm.token("admin"));
+        let response = send(&address, "POST /sign-in", "", &form).await?;
+        let cookie = response.split_once("set-cookie: ").context("a cookie")?.1;
+        let cookie = cookie.split(';').next().unwrap_or_default().to_owned();
+        Ok(PageClient { address, cookie })
+    }
+
+    /// The share of a core that the member uses without open pages, and with [`PAGES`] of them.
+    pub async fn cost_of_open_pages(&self, paths: &[String]) -> Result<(f64, f64)> {
+        let idle = spent(&self.address).await?;
+        let mut readers = JoinSet::new();
+        for path in paths.iter().cycle().take(PAGES) {
+            let separator = if path.contains('?') { '&' } else { '?' };
+            let (address, cookie) = (self.address.clone(), self.cookie.clone());
+            readers.spawn(read(address, cookie, format!("{path}{separator}live")));
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let open = spent(&self.address).await?;
+        while let Some(ended) = readers.try_join_next() {
+            ended??;
+        }
+        Ok((idle, open))
+    }
+}
+
+/// Runs one of this directory's scripts with a real browser. Its first argument is the member's URL.
+pub fn run_script(client: &PageClient, script: &str, arguments: &[&str]) -> Result<()> {
     let modules = std::env::var_os("OAST_TOOLS").map(PathBuf::from);
     let modules = modules.as_deref().and_then(Path::parent);
     let Some(modules) = modules.filter(|_| Path::new(CHROMIUM).exists()) else {
         println!("MISSING: chromium, or npm's packages of tests/tests/tools: no page was opened");
         return Ok(());
     };
-    let script = need::workspace().join("tests/bench/src/pages.mjs");
+    let script = need::workspace().join("tests/bench/src").join(script);
     let done = Command::new("node")
         .arg(script)
-        .args([&format!("http://{address}"), run, FLEET, &LINES.to_string()])
+        .arg(format!("http://{}", client.address))
+        .args(arguments)
+        .env("OAST_COOKIE", &client.cookie)
         .env("OAST_MODULES", modules)
         .env("CHROMIUM", CHROMIUM)
         .stdin(Stdio::null())
         .status()?;
-    ensure!(done.success(), "the browser found a page wrong");
+    ensure!(
+        done.success(),
+        "a page was wrong or too slow in the browser"
+    );
     Ok(())
 }
 
 /// What a member spends on pages that are left open, while the large fleet changes and while it is
 /// at rest.
-async fn open_pages(address: &str, run: &str) -> Result<()> {
-    let idle = spent(address).await?;
+async fn open_pages(client: &PageClient, run: &str) -> Result<()> {
     let paths = [
-        "/?live".to_owned(),
-        "/runs?live".to_owned(),
-        format!("/runs/{run}?live"),
-        "/fleets?live".to_owned(),
-        format!("/fleets/{FLEET}?live"),
+        "/".to_owned(),
+        "/runs".to_owned(),
+        format!("/runs/{run}"),
+        "/fleets".to_owned(),
+        format!("/fleets/{FLEET}"),
     ];
-    let mut readers = JoinSet::new();
-    for number in 0..PAGES {
-        readers.spawn(read(
-            address.to_owned(),
-            paths[number % paths.len()].clone(),
-        ));
-    }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    let open = spent(address).await?;
-    ensure!(readers.len() == PAGES, "a page was closed");
-    while let Some(ended) = readers.try_join_next() {
-        ended??;
-    }
+    let (idle, open) = client.cost_of_open_pages(&paths).await?;
     println!(
         "{PAGES} open pages, a fifth of them of {INSTANCES} instances that change {CHANGES} times a second: {:.0} % of a core, {:.0} % without them",
         open * 100.0,
@@ -248,11 +279,26 @@ async fn spent(address: &str) -> Result<f64> {
 }
 
 /// Takes what a page is sent until nobody wants it.
-async fn read(address: String, path: String) -> Result<()> {
+async fn read(address: String, cookie: String, path: String) -> Result<()> {
     let mut stream = TcpStream::connect(&address).await?;
-    let head = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n\r\n");
+    let head = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nCookie: {cookie}\r\n\r\n");
     stream.write_all(head.as_bytes()).await?;
     let mut piece = vec![0; 64 << 10];
+    stream.read_exact(&mut piece[..OK.len()]).await?;
+    ensure!(piece.starts_with(OK), "{path} was not served");
     while stream.read(&mut piece).await? > 0 {}
     anyhow::bail!("{path} ended")
+}
+
+/// One request on its own connection. Returns the response with its head.
+pub async fn send(address: &str, line: &str, cookie: &str, form: &str) -> Result<String> {
+    let mut stream = TcpStream::connect(address).await?;
+    let request = format!(
+        "{line} HTTP/1.1\r\nHost: {address}\r\nCookie: {cookie}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{form}",
+        form.len()
+    );
+    stream.write_all(request.as_bytes()).await?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }

@@ -10,6 +10,7 @@
 //! worker, because the leader may keep the freed slot in reserve and use another.
 
 mod documents;
+mod large_farm;
 mod reader;
 mod worker;
 
@@ -29,6 +30,7 @@ use tonic::transport::Endpoint;
 
 use crate::load::Figure;
 use documents::{HELD_FILE, INSTANCES_PER_FLEET, PIPELINES, REGIONS, SKIPPED_FILE, team_name};
+pub use large_farm::pages_of_large_farm;
 use reader::TeamReader;
 use worker::{HeldTask, SimulatedCloud, SimulatedWorker};
 
@@ -112,14 +114,8 @@ async fn of_size(oast: &Path, teams: usize) -> Result<TeamFigures> {
     let farm = Plan::new(oast).default_leases().start().await?;
     farm.newest_version().await?;
     let leader = farm.leader().await?;
-    let endpoint = Endpoint::from_shared(format!("http://{}", farm.address(leader)))?;
-    let (cloud, mut workers) = (SimulatedCloud::default(), JoinSet::new());
     let (sender, mut held) = mpsc::channel(count);
-    for number in 0..count {
-        let (channel, token) = (endpoint.connect().await?, farm.token("worker"));
-        let worker = SimulatedWorker::connect(channel, token, number, cloud.clone()).await?;
-        workers.spawn(worker.run(sender.clone()));
-    }
+    let mut workers = start_workers(&farm, leader, teams, sender).await?;
     let measured = async {
         set_up(&farm, leader, teams).await?;
         measure(&farm, leader, teams, &mut held).await
@@ -132,6 +128,22 @@ async fn of_size(oast: &Path, teams: usize) -> Result<TeamFigures> {
     let figures = farm.explain(figures)?;
     farm.finish().await?;
     Ok(figures)
+}
+
+async fn start_workers(
+    farm: &Farm,
+    leader: usize,
+    teams: usize,
+    held: mpsc::Sender<HeldTask>,
+) -> Result<JoinSet<Result<()>>> {
+    let endpoint = Endpoint::from_shared(format!("http://{}", farm.address(leader)))?;
+    let (cloud, mut workers) = (SimulatedCloud::default(), JoinSet::new());
+    for number in 0..teams * WORKERS_PER_TEAM {
+        let (channel, token) = (endpoint.connect().await?, farm.token("worker"));
+        let worker = SimulatedWorker::connect(channel, token, number, cloud.clone()).await?;
+        workers.spawn(worker.run(held.clone()));
+    }
+    Ok(workers)
 }
 
 async fn set_up(farm: &Farm, leader: usize, teams: usize) -> Result<()> {

@@ -7,10 +7,9 @@ use anyhow::{Context, Result, ensure};
 use oast_proto::v1;
 use oast_tests::api::{Api, call};
 use oast_tests::farm::Farm;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::documents::{INSTANCES_PER_FLEET, PIPELINES};
+use crate::pages::send;
 
 /// The time between two requests.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -146,17 +145,4 @@ impl TeamReader {
         );
         Ok(())
     }
-}
-
-/// One request on its own connection. Returns the response with its head.
-async fn send(address: &str, line: &str, cookie: &str, form: &str) -> Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let request = format!(
-        "{line} HTTP/1.1\r\nHost: {address}\r\nCookie: {cookie}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{form}",
-        form.len()
-    );
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).await?;
-    Ok(String::from_utf8_lossy(&response).into_owned())
 }
