@@ -434,6 +434,15 @@ impl CommitFetch<'_> {
         self.git.process(Some(self.cache))
     }
 
+    /// The remote as logs show it. The directory of a hosted repository is not the user's business.
+    fn shown_url(&self) -> String {
+        let file = Utf8Path::new(self.url).strip_prefix(self.git.hosted_folder());
+        match file.ok().and_then(Utf8Path::file_stem) {
+            Some(name) => format!("farm:{name}"),
+            None => redact(self.url).into_owned(),
+        }
+    }
+
     async fn has(&self, commit: &str) -> bool {
         let mut process = self.local();
         process.args(["cat-file", "-e", &format!("{commit}^{{tree}}")]);
@@ -442,7 +451,7 @@ impl CommitFetch<'_> {
 
     /// Ensures that the commit's files are in the cache.
     async fn ensure_commit(&self, commit: &str) -> Result<(), AttemptError> {
-        let url = redact(self.url);
+        let url = self.shown_url();
         let short = &commit[..12];
         if self.has(commit).await {
             self.attempt
@@ -572,7 +581,7 @@ impl CommitFetch<'_> {
     /// Classifies a failed fetch as a user error or an infrastructure error.
     fn classify_fetch_error(&self, error: &ProcessError) -> AttemptError {
         let said = error.git_message().to_lowercase();
-        let url = redact(self.url);
+        let url = self.shown_url();
         let theirs = [
             "not allowed",
             "could not read username",
