@@ -1,10 +1,14 @@
-//! `oast rollout watch` in a terminal: every instance as a cell, redrawn whenever something
-//! changes.
+//! `oast rollout watch` in a terminal: the track of the rollout and every instance as a cell,
+//! redrawn whenever something changes.
 
+mod track;
+
+use std::cell::RefCell;
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
 
+use oast_daemon::clock::{Clock as _, SystemClock, timeout};
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
@@ -12,7 +16,7 @@ use super::{format_waiting, outcome};
 use crate::client::FarmClient;
 use crate::command::follow::{FollowEnd, FollowEvent, StreamFollower};
 use crate::command::progress::gate;
-use crate::output::{note, phase, plain, state, took};
+use crate::output::{note, now_ms, phase, plain, state, took};
 
 /// Cells per row.
 const ROW: usize = 4;
@@ -21,8 +25,72 @@ const NAME: usize = 14;
 /// Maximum number of instances drawn. For a larger fleet, only instances that are in neither their
 /// old nor their target state are drawn.
 const CELLS_MAX: usize = 200;
+/// How often the track is fetched. It has a countdown in seconds.
+const TRACK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long one such call may take.
+const TRACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Clears the screen and moves the cursor to the top.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
+
+/// The latest state from each source, and what the terminal shows.
+#[derive(Default)]
+struct WatchScreen {
+    rollout: Option<v1::Rollout>,
+    fleet: Option<v1::Fleet>,
+    overview: Option<v1::RolloutOverview>,
+    shown: String,
+}
+
+impl WatchScreen {
+    fn redraw(&mut self) -> std::io::Result<()> {
+        let Some(rollout) = &self.rollout else {
+            return Ok(());
+        };
+        let track = self.overview.as_ref();
+        let track = track.map(|overview| track::describe(overview, now_ms()));
+        let text = draw(rollout, &track.unwrap_or_default(), self.fleet.as_ref());
+        if text != self.shown {
+            let mut out = std::io::stdout().lock();
+            write!(out, "{CLEAR}{text}")?;
+            out.flush()?;
+            self.shown = text;
+        }
+        Ok(())
+    }
+}
+
+/// Fetches the track and redraws. The streams report an unreachable farm, and a member of an
+/// earlier version has no track, so a failed call only leaves the track out.
+async fn refresh_track(
+    client: &FarmClient,
+    id: &str,
+    screen: &RefCell<WatchScreen>,
+) -> std::io::Result<()> {
+    let asked = v1::GetRolloutOverviewRequest {
+        rollout: id.to_owned(),
+    };
+    let mut fleets = client.member().fleets();
+    let answer = fleets.get_rollout_overview(asked);
+    let answer = timeout(&SystemClock, TRACK_TIMEOUT, answer).await;
+    let answer = answer.ok().and_then(Result::ok);
+    let mut screen = screen.borrow_mut();
+    screen.overview = answer.map(tonic::Response::into_inner);
+    screen.redraw()
+}
+
+/// Returns only if the terminal fails.
+async fn keep_track_fresh(
+    client: &FarmClient,
+    id: &str,
+    screen: &RefCell<WatchScreen>,
+) -> std::io::Error {
+    loop {
+        if let Err(error) = refresh_track(client, id, screen).await {
+            return error;
+        }
+        SystemClock.sleep(TRACK_INTERVAL).await;
+    }
+}
 
 /// Draws until the rollout ends. Returns how it ended, or none if the user stopped watching.
 pub async fn follow(
@@ -33,40 +101,32 @@ pub async fn follow(
 ) -> anyhow::Result<Option<v1::Rollout>> {
     let mut follower = StreamFollower::new(client);
     follower.rollout(id);
-    let mut rollout: Option<v1::Rollout> = None;
-    let mut seen: Option<v1::Fleet> = None;
+    let screen = RefCell::new(WatchScreen::default());
     let mut asked = false;
-    let mut last = String::new();
-    let ended = follower
-        .until_end(limit, |event, follower| {
-            match event {
-                FollowEvent::Rollout(now) => rollout = Some(now),
-                FollowEvent::Fleet(now) => seen = Some(now),
-                _ => {}
-            }
-            if !std::mem::replace(&mut asked, true) {
-                follower.fleet_in_background(fleet);
-            }
-            let Some(rollout) = &rollout else {
-                return Ok(());
-            };
-            let text = draw(rollout, seen.as_ref());
-            if text != last {
-                let mut out = std::io::stdout().lock();
-                write!(out, "{CLEAR}{text}")?;
-                out.flush()?;
-                last = text;
-            }
-            Ok(())
-        })
-        .await?;
+    let following = follower.until_end(limit, |event, follower| {
+        let mut screen = screen.borrow_mut();
+        match event {
+            FollowEvent::Rollout(now) => screen.rollout = Some(now),
+            FollowEvent::Fleet(now) => screen.fleet = Some(now),
+            _ => {}
+        }
+        if !std::mem::replace(&mut asked, true) {
+            follower.fleet_in_background(fleet);
+        }
+        Ok(screen.redraw()?)
+    });
+    let ended = tokio::select! {
+        ended = following => ended?,
+        error = keep_track_fresh(client, id, &screen) => return Err(error.into()),
+    };
     if ended != FollowEnd::Itself {
         note(format!(
-            "\nrollout {id} keeps going.  Come back: oast rollout watch {fleet}"
+            "\nrollout {id} continues. To follow it: oast rollout watch {fleet}"
         ));
         return Ok(None);
     }
-    Ok(rollout)
+    refresh_track(client, id, &screen).await?;
+    Ok(screen.into_inner().rollout)
 }
 
 /// Exit code 0 if the rollout succeeded, 1 if it did not, and the Ctrl-C code if the wait was
@@ -75,14 +135,14 @@ pub fn exit(rollout: Option<&v1::Rollout>) -> ProcessExit {
     rollout.map_or(ProcessExit::Interrupted, super::exit_of)
 }
 
-fn draw(rollout: &v1::Rollout, fleet: Option<&v1::Fleet>) -> String {
+fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String {
     let (from, to) = (rollout.old_release(), rollout.new_release());
     let from = match from.as_str() {
         "" => "nothing",
         from => from,
     };
     let mut text = format!(
-        "{} {}: {from} -> {to}  {}  {}\n",
+        "{} {}: {from} -> {to}  {}  {}\n{track}\n",
         plain(&rollout.fleet),
         rollout.id,
         phase(state(rollout.status.as_ref(), &rollout.phase)),
@@ -194,7 +254,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let text = draw(&rollout, Some(&fleet));
+        let text = draw(&rollout, "", Some(&fleet));
         assert!(text.ends_with("waits for approval (0 of 1)\n"), "{text}");
         assert!(text.contains("1 of 3 instances run web:2"), "{text}");
         for cell in ["+ web-0", "~ web-1", "- web-2"] {
