@@ -1,4 +1,4 @@
-//! The web UI: overview, runs and logs, rollouts, fleets, images, workers and cluster.
+//! The web UI: deployment board, runs and logs, rollouts, fleets, images, workers and cluster.
 //!
 //! ```text
 //! request -> visitor (session cookie, or anyone on loopback) -> view -> API calls -> parts -> HTML
@@ -18,6 +18,8 @@ mod activity;
 mod ansi;
 mod asset;
 mod attention;
+mod board;
+mod charts;
 mod cluster;
 mod commands;
 mod commits;
@@ -26,6 +28,7 @@ mod expiry;
 mod filters;
 mod fleet;
 mod frame;
+mod grid;
 mod image;
 mod instance;
 mod live;
@@ -35,6 +38,8 @@ mod offers;
 mod overview;
 mod page;
 mod provider;
+mod release;
+mod rollback;
 mod rollout;
 mod run;
 mod runs;

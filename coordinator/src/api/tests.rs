@@ -2,6 +2,7 @@
 
 mod access;
 mod audited;
+mod board;
 mod changes;
 mod cluster_page;
 mod diagnosis;

@@ -10,6 +10,7 @@ use axum::response::{IntoResponse, Response};
 use constant_time_eq::constant_time_eq;
 use maud::{Markup, html};
 use oast_model::digest::Digest;
+use oast_model::fleet::VersionRef;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use oast_proto::v1::runs_server::Runs;
@@ -139,47 +140,59 @@ pub(super) fn button(visitor: &PageVisitor, act: PageAction, on: &str, seq: u64)
     confirmation_form(visitor, act, on, seq, &html! { p { (act.meaning()) } }, "")
 }
 
-/// The button that rolls a fleet back from its target version to an earlier one.
-pub(super) fn roll_back(visitor: &PageVisitor, fleet: &v1::Fleet, to: &str) -> Markup {
-    let from = match fleet.target.as_str() {
-        "" => fleet.good.as_str(),
-        target => target,
-    };
-    let instances = match !fleet.active_rollout.is_empty() && to == fleet.good {
-        true => "the changed instances".to_owned(),
-        false => words::count(fleet.total as usize, "instance"),
-    };
-    let question = html! {
-        p { "Rolls " (instances) " back"
-            @if !from.is_empty() { " from " (words::release(from, fleet.target_revision)) } " to " (words::release(to, fleet.previous_revision)) "." }
-        @if !fleet.active_rollout.is_empty() { p { "This stops rollout " (fleet.active_rollout) "." } }
-        input type="hidden" name="version" value=(to);
-    };
-    confirmation_form(
-        visitor,
-        PageAction::RollBack,
-        &fleet.name,
-        fleet.seq,
-        &question,
-        to,
-    )
-}
-
 /// The button that rolls the version of the fleet before this one out, as `oast fleet promote` does.
 pub(super) fn promote_version(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
     let view = visitor.api.farm.view();
     let target = view.fleets().get(fleet.name.as_str());
-    let Some((from, version)) = target.and_then(|target| view.next_promotion(target)) else {
-        return html! {};
-    };
+    match target.and_then(|target| view.next_promotion(target)) {
+        Some((from, version)) => {
+            promotion(visitor, fleet, from.spec.name.as_str(), version, &html! {})
+        }
+        None => html! {},
+    }
+}
+
+/// The button that rolls out a version which the fleet `from` runs.
+pub(super) fn promotion(
+    visitor: &PageVisitor,
+    fleet: &v1::Fleet,
+    from: &str,
+    version: &VersionRef,
+    changes: &Markup,
+) -> Markup {
+    let view = visitor.api.farm.view();
+    let target = view.fleets().get(fleet.name.as_str());
     let (act, to) = (PageAction::PromoteVersion, version.to_string());
     let question = html! {
-        p { "Rolls out " (words::version(&to)) ", which fleet " (from.spec.name.as_str()) " runs, to "
+        p { "Rolls out " (words::version(&to)) ", which fleet " (from) " runs, to "
             (words::count(fleet.total as usize, "instance")) ". " (act.meaning()) }
+        (changes)
         @for warning in view.rejection_warnings(version, target) { p.note { "Warning: " (warning) } }
         input type="hidden" name="version" value=(to);
     };
     confirmation_form(visitor, act, &fleet.name, fleet.seq, &question, &to)
+}
+
+/// The form that approves at once, for a page that shows the effect; `None` if it would be refused.
+pub(super) fn approve(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Markup> {
+    let (act, id) = (PageAction::Approve, &rollout.id);
+    let comment = html! {
+        input name="reason" maxlength="200" autocomplete="off" aria-label="Comment" placeholder="Comment";
+    };
+    offers::is_offered(visitor, act, id, "")
+        .then(|| action_form(visitor, act, (id, rollout.seq), &comment, act.label()))
+}
+
+/// The button that aborts a rollout instead of approving it.
+pub(super) fn reject(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str) -> Markup {
+    let (act, id) = (PageAction::AbortRollout, &rollout.id);
+    if !offers::is_offered(visitor, act, id, "") {
+        return html! {};
+    }
+    let fields = html! { p { (effect) } (reason_field()) };
+    let submit = format!("Reject {}", rollout.new_release());
+    let form = action_form(visitor, act, (id, rollout.seq), &fields, &submit);
+    dialog(&format!("act-reject-{id}"), "Reject", form)
 }
 
 fn confirmation_form(
@@ -190,28 +203,52 @@ fn confirmation_form(
     question: &Markup,
     to: &str,
 ) -> Markup {
-    let form = visitor.form.as_ref();
-    let Some(form) = form.filter(|_| offers::is_offered(visitor, act, on, to)) else {
+    if visitor.form.is_none() || !offers::is_offered(visitor, act, on, to) {
         return html! {};
+    }
+    let fields = html! { (question) @if act.has_reason() { (reason_field()) } };
+    let submit = match to {
+        "" => format!("{} {on}", act.label()),
+        version => format!("{} {version} to {on}", act.label()),
     };
+    let form = action_form(visitor, act, (on, seq), &fields, &submit);
+    dialog(&format!("act-{}-{on}", act.name()), act.label(), form)
+}
+
+fn reason_field() -> Markup {
+    html! { label { span { "Reason" } input name="reason" maxlength="200" autocomplete="off"; } }
+}
+
+/// A form that posts an action on an object, given with the state that the visitor sees.
+pub(super) fn action_form(
+    visitor: &PageVisitor,
+    act: PageAction,
+    (on, seq): (&str, u64),
+    fields: &Markup,
+    submit: &str,
+) -> Markup {
     html! {
-        // Only one of the `details` elements with the same name can be open.
-        details.act.urgent[act == PageAction::Approve] name="act" id={ "act-" (act.name()) "-" (on) } {
-            summary { (act.label()) " …" }
-            form action={ "/act/" (act.name()) } method="post" {
-                (question)
-                input type="hidden" name="form" value=(form);
-                input type="hidden" name="on" value=(on);
-                input type="hidden" name="seq" value=(seq);
-                @if act.has_reason() {
-                    label { span { "Reason" } input name="reason" maxlength="200" autocomplete="off"; }
-                }
-                button.main {
-                    (act.label()) " "
-                    @if act == PageAction::PromoteVersion { (to) " to " (on) }
-                    @else { (on) @if !to.is_empty() { " to " (to) } }
-                }
+        form action={ "/act/" (act.name()) } method="post" {
+            (fields)
+            input type="hidden" name="form" value=(visitor.form.as_deref().unwrap_or_default());
+            input type="hidden" name="on" value=(on);
+            input type="hidden" name="seq" value=(seq);
+            button.main { (submit) }
+        }
+    }
+}
+
+/// A button that opens a form in the middle of the screen. A popover needs no script to open, and
+/// closes on Escape or a click elsewhere.
+pub(super) fn dialog(id: &str, label: &str, form: Markup) -> Markup {
+    html! {
+        button type="button" popovertarget=(id) { (label) " …" }
+        dialog.act id=(id) popover aria-label=(label) {
+            div.title {
+                h2 { (label) }
+                button.link.count type="button" popovertarget=(id) popovertargetaction="hide" { "Close" }
             }
+            (form)
         }
     }
 }

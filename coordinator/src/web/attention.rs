@@ -1,4 +1,6 @@
-//! "Needs attention" on the overview: fleets, rollouts and branches whose status calls for a user.
+//! "Needs attention" above the board: one item for each fleet or branch that calls for a user.
+
+use std::cmp::Reverse;
 
 use maud::{Markup, html};
 use oast_model::delivery::delivery_problems;
@@ -8,9 +10,8 @@ use oast_proto::v1::resources_server::Resources;
 use oast_proto::v1::runs_server::Runs;
 use tonic::{Code, Status};
 
-use super::actions::roll_back;
 use super::visitor::PageVisitor;
-use super::{ansi, rollout, runs, words};
+use super::{ansi, release, rollback, rollout, runs, words};
 use crate::api::ApiService;
 
 /// Maximum number of failed branches that are shown with their errors.
@@ -25,7 +26,8 @@ fn is_critical(status: Option<&v1::StatusSummary>) -> bool {
     status.is_some_and(|status| status.level == "critical")
 }
 
-/// Renders the section: fleets first, then rollouts, default branches and other branches.
+/// Renders the section: critical fleets first, then other fleets, default branches and other
+/// branches. Within each group, the newest comes first.
 pub(super) async fn load(
     api: &ApiService,
     visitor: &PageVisitor,
@@ -33,13 +35,18 @@ pub(super) async fn load(
     rollouts: &[v1::Rollout],
     pipelines: &[v1::Pipeline],
 ) -> Result<Markup, Status> {
-    let mut fleets: Vec<&v1::Fleet> = fleets.iter().collect();
-    fleets.sort_by_key(|fleet| !is_critical(fleet.status.as_ref()));
-    let fleets = fleets
-        .into_iter()
-        .filter_map(|fleet| fleet_item(visitor, fleet));
-    let rollouts = rollouts.iter().filter_map(|one| rollout_item(visitor, one));
-    let mut items: Vec<Markup> = fleets.chain(rollouts).collect();
+    let is_urgent = |fleet: &&v1::Fleet| urgent(fleet.status.as_ref()).is_some();
+    let mut fleets: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
+    fleets.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
+    let mut items = Vec::new();
+    for fleet in &fleets {
+        let active = rollouts.iter().find(|one| one.id == fleet.active_rollout);
+        let roll_back = match fleet.revoked.is_empty() {
+            true => html! {},
+            false => rollback::dialog(visitor, fleet).await,
+        };
+        items.push(fleet_item(visitor, fleet, active, &roll_back));
+    }
     items.extend(delivery_items(api, visitor).await?);
     let failures = failed_branches(pipelines);
     for (pipeline, branch) in failures.iter().take(FAILURES_MAX) {
@@ -47,6 +54,7 @@ pub(super) async fn load(
             run: branch.run.clone(),
         };
         match api.get_run(visitor.api_request(asked)).await {
+            Ok(run) if is_shown_by_fleet(run.get_ref(), &fleets) => {}
             Ok(run) => items.push(failure_item(pipeline, branch, Some(run.get_ref()))),
             Err(status) if status.code() != Code::NotFound => return Err(status),
             // The run was pruned. Only a default branch stays broken for that long.
@@ -100,47 +108,49 @@ fn failed_branches(pipelines: &[v1::Pipeline]) -> Vec<(&v1::Pipeline, &v1::Pipel
         .collect();
     failures.sort_by_key(|(_, branch)| {
         let id = branch.run.parse::<oast_model::ids::RunId>().ok();
-        std::cmp::Reverse((branch.is_default, id))
+        Reverse((branch.is_default, id))
     });
     failures
 }
 
-fn fleet_item(visitor: &PageVisitor, fleet: &v1::Fleet) -> Option<Markup> {
-    let status = urgent(fleet.status.as_ref())?;
-    let rollout = fleet
-        .rollout_status
-        .as_ref()
-        .filter(|_| !fleet.active_rollout.is_empty());
-    // The rollout has its own item.
-    if rollout.is_some_and(|rollout| rollout.state == status.state) {
-        return None;
-    }
-    Some(html! {
+/// Whether a run failed in a rollout that the item of its fleet already reports.
+fn is_shown_by_fleet(run: &v1::Run, fleets: &[&v1::Fleet]) -> bool {
+    let mut failed = fleets.iter().filter(|fleet| fleet.last_phase == "failed");
+    failed
+        .any(|fleet| fleet.active_rollout.is_empty() && run.rollouts.contains(&fleet.last_rollout))
+}
+
+/// A fleet's status has the reasons of all its conditions, including that of its active rollout.
+fn fleet_item(
+    visitor: &PageVisitor,
+    fleet: &v1::Fleet,
+    active: Option<&v1::Rollout>,
+    roll_back: &Markup,
+) -> Markup {
+    let Some(status) = &fleet.status else {
+        return html! {};
+    };
+    let active = active.filter(|one| urgent(one.status.as_ref()).is_some());
+    html! {
         li.(words::level(status).1) {
             div.title {
-                a.row href={ "/fleets/" (fleet.name) } { (fleet.name) }
+                @match active {
+                    Some(one) => { a.row href={ "/rollouts/" (one.id) } { (one.new_release()) " to " (fleet.name) } }
+                    None => { a.row href={ "/fleets/" (fleet.name) } { (fleet.name) } }
+                }
                 (words::status(status))
-                @if !fleet.revoked.is_empty() && !fleet.previous_good.is_empty() {
-                    div.acts { (roll_back(visitor, fleet, &fleet.previous_good)) }
+                div.acts {
+                    @match active {
+                        Some(one) if release::needs_approval(one) => { (release::review_link(one)) }
+                        Some(one) => { (rollout::acts(visitor, one)) }
+                        None => {}
+                    }
+                    (roll_back)
                 }
             }
             p.quiet { (words::message(&status.reason)) }
         }
-    })
-}
-
-fn rollout_item(visitor: &PageVisitor, one: &v1::Rollout) -> Option<Markup> {
-    let status = urgent(one.status.as_ref())?;
-    Some(html! {
-        li.wait {
-            div.title {
-                a.row href={ "/rollouts/" (one.id) } { (one.fleet) " to " (one.to) }
-                (words::status(status))
-                div.acts { (rollout::acts(visitor, one)) }
-            }
-            p.quiet { (words::message(&status.reason)) " · " (words::lasted(one.began_at_ms, 0)) }
-        }
-    })
+    }
 }
 
 fn failure_item(

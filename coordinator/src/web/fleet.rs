@@ -1,21 +1,17 @@
 //! `/fleets` and `/fleets/<name>`: what every instance runs, and whether it serves.
 
-use std::collections::BTreeMap;
-
 use maud::{Markup, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
 
-use super::actions::{PageAction, button, promote_version, roll_back};
+use super::actions::{PageAction, button, promote_version};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{commands, diagnosis, log_links, rollout, words};
+use super::{commands, diagnosis, grid, log_links, rollback, rollout, words};
 use crate::api::ApiService;
 
-/// Up to this many instances are drawn as large, labelled squares. Larger fleets get small ones.
-const LARGE_MAX: usize = 60;
 /// Maximum number of instances listed as having a problem.
 const TROUBLED: usize = 20;
 
@@ -77,11 +73,13 @@ pub(super) async fn load(
     } else {
         PageAction::Freeze
     };
+    let roll_back = match rollouts.rollouts.iter().any(is_rolling_back) {
+        true => html! {},
+        false => rollback::dialog(visitor, &fleet).await,
+    };
     let acts = html! {
         @if may { (promote_version(visitor, &fleet)) }
-        @if may && !fleet.previous_good.is_empty() && !rollouts.rollouts.iter().any(is_rolling_back) {
-            (roll_back(visitor, &fleet, &fleet.previous_good))
-        }
+        (roll_back)
         @if may { (button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
         @if may { (button(visitor, freeze, &fleet.name, fleet.seq)) }
     };
@@ -109,6 +107,7 @@ fn page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageConte
     let about = html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " (fleet.name) }
         div.title { h1 { (fleet.name) } div.acts { (acts) } }
+        (rollback::banner(rollouts.first()))
         (facts(fleet))
     };
     let history = html! {
@@ -182,152 +181,26 @@ pub(super) fn card(fleet: &v1::Fleet) -> Markup {
                 span.quiet { (fleet.team) }
                 @if fleet.observed { span.count { (fleet.serving) " of " (fleet.total) " in service" } }
             }
-            (grid(fleet))
+            (grid::full(fleet))
             (facts(fleet))
         }
     }
-}
-
-/// The symbol and label of an instance's condition.
-fn state(instance: &v1::Instance) -> (&'static str, &str) {
-    let mark = match instance.condition.as_str() {
-        "serving" => "",
-        "drained" => "⇣",
-        "unhealthy" => "!",
-        "creating" => "…",
-        "missing" => "·",
-        "stopped" => "□",
-        "failed" => "✖",
-        // A leader of an earlier version sends no condition.
-        _ => return ("?", &instance.state),
-    };
-    (mark, &instance.condition)
 }
 
 /// The grid with its summary, and the instances that have problems.
 pub(super) fn instances(fleet: &v1::Fleet) -> Markup {
     let fine = ["serving", "creating", "drained", "missing"];
     let troubled = fleet.instances.iter();
-    let troubled = troubled.filter(|instance| !fine.contains(&state(instance).1));
+    let troubled = troubled.filter(|instance| !fine.contains(&grid::condition(instance).1));
     let troubled: Vec<_> = troubled.take(TROUBLED).collect();
     html! {
         h2 { "Instances" @if fleet.observed { " " span.count { (fleet.serving) " of " (fleet.total) " in service" } } }
-        (grid(fleet))
+        (grid::full(fleet))
         @if !troubled.is_empty() {
             ul.troubled { @for instance in troubled { li {
-                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } { (instance.name) } } " " (state(instance).1) " "
+                b { a href={ "/fleets/" (fleet.name) "/instances/" (instance.name) } data-panel { (instance.name) } } " " (grid::condition(instance).1) " "
                 (words::release(&instance.version, instance.settings_revision)) " " span.quiet { (instance.note) }
             } } }
         }
-    }
-}
-
-fn grid(fleet: &v1::Fleet) -> Markup {
-    if !fleet.observed {
-        return html! { p.empty { (fleet.total) " instances, not observed at the moment" } };
-    }
-    let large = fleet.instances.len() <= LARGE_MAX;
-    let said = summary(&fleet.instances);
-    html! {
-        div.grid.small[!large] role="img" aria-label=(said) {
-            // One line per instance, so that a live page sends only those that changed.
-            @for instance in &fleet.instances { (square(instance, large)) "\n" }
-        }
-        p.legend { (said) }
-    }
-}
-
-fn square(instance: &v1::Instance, large: bool) -> Markup {
-    let (mark, word) = state(instance);
-    let release = instance.release_name();
-    let version = match release.as_str() {
-        "" => "no version",
-        version => version,
-    };
-    let number = instance.version.rsplit(':').next().unwrap_or_default();
-    html! {
-        span.(word).(words::colour(&release)) title={ (instance.name) ": " (version) ", " (word) } {
-            @if large { b { (number) } }
-            (mark)
-        }
-    }
-}
-
-/// `4 on web:3, 2 on web:2; 1 drained`.
-fn summary(instances: &[v1::Instance]) -> String {
-    let mut versions: BTreeMap<String, usize> = BTreeMap::new();
-    let mut states: BTreeMap<&str, usize> = BTreeMap::new();
-    for instance in instances {
-        if !instance.version.is_empty() {
-            *versions.entry(instance.release_name()).or_default() += 1;
-        }
-        let word = state(instance).1;
-        if word != "serving" {
-            *states.entry(word).or_default() += 1;
-        }
-    }
-    let on = versions
-        .iter()
-        .map(|(on, count)| format!("{count} on {on}"));
-    let on = on.collect::<Vec<_>>().join(", ");
-    let are = states.iter().map(|(are, count)| format!("{count} {are}"));
-    let are = are.collect::<Vec<_>>().join(", ");
-    match (on.is_empty(), are.is_empty()) {
-        (false, false) => format!("{on}; {are}"),
-        _ => on + &are,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn instance(name: &str, version: &str, condition: &str) -> v1::Instance {
-        v1::Instance {
-            name: name.into(),
-            version: version.into(),
-            condition: condition.into(),
-            ..v1::Instance::default()
-        }
-    }
-
-    #[test]
-    fn a_grid_says_in_words_what_it_shows() {
-        let fleet = v1::Fleet {
-            observed: true,
-            total: 3,
-            serving: 1,
-            instances: vec![
-                instance("a-0", "web:3", "serving"),
-                instance("a-1", "web:2", "unhealthy"),
-                instance("a-2", "", "missing"),
-            ],
-            ..v1::Fleet::default()
-        };
-        assert_eq!(
-            summary(&fleet.instances),
-            "1 on web:2, 1 on web:3; 1 missing, 1 unhealthy"
-        );
-        let text = instances(&fleet).into_string();
-        for part in [
-            "1 of 3 in service",
-            "a-1: web:2, unhealthy",
-            "a-2: no version, missing",
-        ] {
-            assert!(text.contains(part), "{part} in {text}");
-        }
-    }
-
-    #[test]
-    fn what_nobody_watches_is_not_shown_as_broken() {
-        let fleet = v1::Fleet {
-            total: 6,
-            ..v1::Fleet::default()
-        };
-        assert!(
-            grid(&fleet)
-                .into_string()
-                .contains("6 instances, not observed")
-        );
     }
 }

@@ -1,11 +1,12 @@
-//! `/fleets/<name>/instances/<instance>`: an instance's services and log, and the evidence of its
-//! predecessors.
+//! `/fleets/<name>/instances/<instance>`: an instance's health, services, log and releases, and the
+//! evidence of its predecessors. The script also shows this page as a panel.
 
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use maud::{Markup, html};
 use oast_daemon::clock::timeout;
+use oast_model::resource::HealthSpec;
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
 use oast_proto::v1::fleets_server::Fleets as _;
@@ -19,7 +20,9 @@ use crate::status;
 
 /// Log lines on the page.
 const LINES: u32 = 200;
-/// How long the page waits for them.
+/// The fleet's rollouts that are searched for the instance's batches.
+const ROLLOUTS: u32 = 20;
+/// How long the page waits for the log.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(super) async fn load(
@@ -70,14 +73,86 @@ pub(super) async fn load(
         }
         (log)
     };
+    let asked = v1::ListRolloutsRequest {
+        fleet: fleet.name.clone(),
+        page_size: ROLLOUTS,
+        ..v1::ListRolloutsRequest::default()
+    };
+    let rollouts = api.list_rollouts(visitor.api_request(asked)).await?;
+    let rollouts = rollouts.into_inner().rollouts;
+    let view = api.farm.view();
+    let record = view.fleets().get(fleet.name.as_str());
+    let health = record.zip(instance);
+    let health = html! {
+        @if let Some((record, instance)) = health { (health_checks(&record.spec.health, instance, &rollouts)) }
+    };
     let failed: Vec<&v1::InstanceEvidence> = failed.iter().collect();
     Ok(
         PageContent::new(format!("{name} of {}", fleet.name), "/fleets")
             .with("about", about(&fleet.name, name, instance, usage))
-            .with("services", services)
             .with("journal", log)
-            .with("evidence", diagnosis::evidence(&failed)),
+            .with("evidence", diagnosis::evidence(&failed))
+            .with("health", health)
+            .with("services", services)
+            .with("history", release_history(name, &rollouts)),
     )
+}
+
+/// The fleet's health check, and the gates that the instance's newest batch measured on it.
+fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rollout]) -> Markup {
+    let check = match (&spec.http, &spec.tcp, &spec.command) {
+        (Some(http), ..) => format!("GET {} returns {}", http.path, http.status),
+        (_, Some(tcp), _) => format!("port {} accepts connections", tcp.port),
+        (.., Some(command)) => format!("`{command}` succeeds"),
+        _ => "its services are running".to_owned(),
+    };
+    let newest = batches_of(&instance.name, rollouts).into_iter().next();
+    let readings = newest.into_iter().flat_map(|(_, batch)| &batch.readings);
+    let readings = readings.filter(|reading| reading.instance == instance.name);
+    html! {
+        h2 { "Health" }
+        ul.troubled {
+            li {
+                (words::phase(if instance.healthy { "passed" } else { "failed" })) " "
+                (words::message(&check)) span.quiet { ", every " (spec.interval.to_string()) }
+            }
+            @for reading in readings {
+                li { (words::phase(&reading.outcome)) " gate " (reading.gate + 1) " " span.quiet { (reading.measured) } }
+            }
+        }
+    }
+}
+
+/// The batches that included an instance, newest first.
+fn batches_of<'r>(
+    name: &str,
+    rollouts: &'r [v1::Rollout],
+) -> Vec<(&'r v1::Rollout, &'r v1::Batch)> {
+    let mut found = Vec::new();
+    for rollout in rollouts {
+        for batch in rollout.batches.iter().rev() {
+            if batch.kind != "switch" && batch.instances.iter().any(|one| one == name) {
+                found.push((rollout, batch));
+            }
+        }
+    }
+    found
+}
+
+fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
+    let batches = batches_of(name, rollouts);
+    html! { @if !batches.is_empty() {
+        h2 { "Releases" }
+        table.rows {
+            thead { tr { th { "Release" } th { "Result" } th { "Rollout" } th { "Started" } } }
+            tbody { @for (rollout, batch) in batches { tr {
+                th scope="row" { (words::release(&batch.version, rollout.batch_revision(batch))) }
+                td { (words::phase(&batch.phase)) }
+                td { a href={ "/rollouts/" (rollout.id) } { (rollout.id) } " " span.quiet { (batch.kind) } }
+                td { (words::moment(batch.began_at_ms)) }
+            } } }
+        }
+    } }
 }
 
 async fn last_lines(
@@ -126,5 +201,31 @@ fn about(
         @if let Some(usage) = usage.filter(|usage| !usage.unreachable.is_empty()) {
             p.note { "Its daemon is unreachable, so the figures are the last known: " (usage.unreachable) }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_history_lists_the_batches_of_one_instance_newest_first() {
+        let batch = |instance: &str, version: &str| v1::Batch {
+            instances: vec![instance.into()],
+            version: version.into(),
+            ..v1::Batch::default()
+        };
+        let rollout = v1::Rollout {
+            batches: vec![
+                batch("a-0", "web:3"),
+                batch("a-1", "web:9"),
+                batch("a-0", "web:2"),
+            ],
+            ..v1::Rollout::default()
+        };
+        let text = release_history("a-0", &[rollout]).into_string();
+        let places = ["web:9", "web:2", "web:3"].map(|version| text.find(version));
+        assert!(places[0].is_none() && places.is_sorted(), "{text}");
+        assert!(places[1].is_some(), "{text}");
     }
 }

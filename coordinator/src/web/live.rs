@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A view is rendered once for all visitors with the same permissions, so two hundred open pages
-//! cost only a few renders; a view with actions is rendered once per user. Each visitor's CSRF token
+//! cost only a few renders; a view with personal actions is rendered per user. Each visitor's CSRF token
 //! is inserted when the result is sent.
 
 use std::convert::Infallible;

@@ -15,7 +15,7 @@ use crate::api::ApiService;
 
 /// The navigation entries, each with the shortcut key that follows `g`.
 const WAYS: [(&str, &str, &str); 10] = [
-    ("/", "Overview", "o"),
+    ("/", "Board", "o"),
     ("/runs", "Runs", "r"),
     ("/rollouts", "Rollouts", "l"),
     ("/fleets", "Fleets", "f"),
@@ -166,6 +166,10 @@ pub(super) fn frame(
                     @for part in &page.parts { (maud::PreEscaped(&part.html)) }
                 }
                 p id="offline" role="status" hidden { "This member does not answer. Trying again …" }
+                dialog id="panel" aria-label="Instance" {
+                    form.acts method="dialog" { a href="/fleets" { "Open as a page" } button { "Close" } }
+                    div {}
+                }
                 dialog id="keys" aria-label="Keys" {
                     h2 { "Keys" }
                     dl {
@@ -205,7 +209,7 @@ pub(super) fn reload_page(path: &str) -> Markup {
         (DOCTYPE)
         html lang="en" {
             head { (head("One moment")) meta http-equiv="refresh" content={ "0;url=" (path) }; }
-            body.bare { main { p { a href=(path) { "Go on" } } } }
+            body.bare { main { p { a href=(path) { "Continue" } } } }
         }
     }
 }
@@ -245,7 +249,7 @@ pub(super) fn failed(api: &ApiService, visitor: &PageVisitor, status: &Status) -
     let body = html! {
         h1 { (title) }
         p.problem role="alert" { "✖ " (status.message()) }
-        p { a href="/" { "To the overview" } }
+        p { a href="/" { "Go to the board" } }
     };
     page_response(
         api,

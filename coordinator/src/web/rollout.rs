@@ -1,4 +1,4 @@
-//! `/rollouts` and `/rollouts/<id>`: its batches with their gates, and the fleet that it changes.
+//! `/rollouts` and `/rollouts/<id>`: the release that a rollout deploys, its batches, and its fleet.
 
 use maud::{Markup, html};
 use oast_model::principal::AccessVerb;
@@ -10,7 +10,7 @@ use tonic::Status;
 use super::actions::{PageAction, button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{commands, diagnosis, fleet, log, log_links, runs, session, words};
+use super::{commands, commits, diagnosis, fleet, log, log_links, release, runs, session, words};
 use crate::api::ApiService;
 
 /// Phases of a rollout that has not ended.
@@ -96,13 +96,21 @@ pub(super) async fn load(
     };
     // A fleet may have been deleted since.
     let fleet = api.get_fleet(visitor.api_request(asked)).await.ok();
+    let asked = v1::GetRolloutOverviewRequest {
+        rollout: rollout.id.clone(),
+    };
+    let overview = api.get_rollout_overview(visitor.api_request(asked)).await?;
+    let overview = overview.into_inner();
     let acts = acts(visitor, &rollout);
+    let decision = release::decision(visitor, &rollout, &overview);
     let fleet = fleet.map(|fleet| fleet.into_inner());
     let logs = fleet
         .as_ref()
         .and_then(|fleet| log_links::options(api, fleet));
     let evidence = diagnosis::of_rollouts(api, visitor, std::slice::from_ref(&rollout)).await;
-    let mut content = page(&rollout, fleet, &acts).with_after("about", "evidence", evidence);
+    let mut content = page(&rollout, &overview, fleet, &acts)
+        .with_after("track", "evidence", evidence)
+        .with_after("review", "decision", decision);
     if whole && !rollout.hooks.is_empty() {
         let lines = log::last_lines(api, visitor, &rollout.id).await;
         content = content.with_still("log", log::part(&rollout.id, &lines));
@@ -114,7 +122,7 @@ pub(super) async fn load(
     })
 }
 
-/// The actions that the visitor may take on a rollout.
+/// The actions that the visitor may take on a rollout, other than approving and rejecting it.
 pub(super) fn acts(visitor: &PageVisitor, rollout: &v1::Rollout) -> Markup {
     let may = !rollout.ended && visitor.may(AccessVerb::Rollout, &rollout.team);
     html! {
@@ -126,10 +134,10 @@ pub(super) fn acts(visitor: &PageVisitor, rollout: &v1::Rollout) -> Markup {
     }
 }
 
-/// Whether the rollout is waiting for an operator.
+/// Whether the rollout waits for an operator to resume or abort it.
 fn needs_operator(rollout: &v1::Rollout) -> bool {
     let waiting = rollout.waiting.as_ref();
-    waiting.is_some_and(|on| ["approval", "held", "failure"].contains(&on.kind.as_str()))
+    waiting.is_some_and(|on| ["held", "failure"].contains(&on.kind.as_str()))
 }
 
 /// The actions available for an active rollout in its current state.
@@ -138,10 +146,9 @@ fn available_actions(rollout: &v1::Rollout) -> Vec<PageAction> {
         .batches
         .last()
         .is_some_and(|last| last.phase == "soaking");
-    let waits = rollout.approvals < rollout.approvals_needed;
+    let can_abort = rollout.phase != "rolling_back" && !release::needs_approval(rollout);
     let paused = rollout.phase == "paused";
     [
-        (waits, PageAction::Approve),
         (soaks, PageAction::Promote),
         (paused, PageAction::Resume),
         (paused && !rollout.hooks.is_empty(), PageAction::SkipHook),
@@ -149,18 +156,25 @@ fn available_actions(rollout: &v1::Rollout) -> Vec<PageAction> {
             !paused && rollout.phase != "rolling_back",
             PageAction::Pause,
         ),
-        (rollout.phase != "rolling_back", PageAction::AbortRollout),
+        (can_abort, PageAction::AbortRollout),
     ]
     .into_iter()
     .filter_map(|(is, act)| is.then_some(act))
     .collect()
 }
 
-fn page(rollout: &v1::Rollout, fleet: Option<v1::Fleet>, acts: &Markup) -> PageContent {
+fn page(
+    rollout: &v1::Rollout,
+    overview: &v1::RolloutOverview,
+    fleet: Option<v1::Fleet>,
+    acts: &Markup,
+) -> PageContent {
     let (mark, _) = words::progress_mark(rollout.status.as_ref(), &rollout.phase);
     let title = format!("{mark} {} to {}", rollout.fleet, rollout.new_release());
     let page = PageContent::new(title, "/rollouts")
-        .with("about", about(rollout, acts))
+        .with("about", about(rollout, overview, acts))
+        .with("track", release::track(&overview.track))
+        .with("review", release::review(rollout, overview))
         .with("hooks", commands::hooks(rollout))
         .with("batches", batches(rollout));
     match fleet {
@@ -174,34 +188,57 @@ fn page(rollout: &v1::Rollout, fleet: Option<v1::Fleet>, acts: &Markup) -> PageC
     }
 }
 
-fn about(rollout: &v1::Rollout, acts: &Markup) -> Markup {
+/// The subject of the commit that it deploys, or else what it does.
+fn heading(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> String {
+    let (fleet, changes) = (&rollout.fleet, overview.changes.as_ref());
+    let is_rollback =
+        changes.is_some_and(|range| range.added_count == 0 && range.removed_count > 0);
+    match &overview.commit {
+        _ if !rollout.restarts.is_empty() => format!("Restart {fleet}"),
+        _ if is_rollback => format!("Roll {fleet} back to {}", rollout.new_release()),
+        _ if rollout.from == rollout.to && !rollout.settings.is_empty() => {
+            format!("Change the settings of {fleet}")
+        }
+        Some(commit) if !commit.subject.is_empty() => commit.subject.clone(),
+        _ => format!("Deploy {} to {fleet}", rollout.new_release()),
+    }
+}
+
+fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -> Markup {
     html! {
         p.crumb { a href="/rollouts" { "Rollouts" } " / " (rollout.id) }
-        div.title {
-            h1 { a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } " to " (words::release(&rollout.to, rollout.to_revision)) }
-            div.acts { (acts) }
-        }
+        div.title { h1 { (heading(rollout, overview)) } div.acts { (acts) } }
         p.facts {
             (words::rollout(rollout))
+            span { (words::release(&rollout.to, rollout.to_revision)) " to " a href={ "/fleets/" (rollout.fleet) } { (rollout.fleet) } }
+            @if let Some(commit) = &overview.commit { span { (commits::byline(commit)) } }
             @if !rollout.restarts.is_empty() { span { "restart of " (words::count(rollout.restarts.len(), "instance")) } }
-            @else if !rollout.from.is_empty() { span { "from " (words::release(&rollout.from, rollout.from_revision)) } }
-            span.quiet { "started by " (rollout.requested_by) }
-            @if !rollout.run.is_empty() { span { "for " a href={ "/runs/" (rollout.run) } { (rollout.run) } } }
+            @else if !rollout.from.is_empty() {
+                span {
+                    @match overview.changes.as_ref().filter(|range| !range.is_empty()) {
+                        Some(range) => { (range.summary()) " since " }
+                        None => { "from " }
+                    }
+                    (words::release(&rollout.from, rollout.from_revision))
+                }
+            }
+            span.quiet {
+                "started by "
+                @if rollout.run.is_empty() { (rollout.requested_by) }
+                @else { a href={ "/runs/" (rollout.run) } { "run " (rollout.run) } }
+            }
             (words::moment(rollout.began_at_ms))
             (words::lasted(rollout.began_at_ms, rollout.ended_at_ms))
         }
         @if !rollout.reason.is_empty() {
             p.(if rollout.phase == "succeeded" { "quiet" } else { "problem" }) { (words::message(&rollout.reason)) }
         }
-        @if !rollout.settings.is_empty() { p.quiet { "Settings: " (rollout.settings.join(", ")) } }
         @if let Some(stamp) = &rollout.overridden {
             p.note { "The fleet's policy was overridden by " (stamp.by) ": " (stamp.reason) }
         }
-        @if let Some(waiting) = &rollout.waiting { (wait(waiting)) }
-        @if rollout.approvals_needed > 0 {
-            p.(if rollout.approvals < rollout.approvals_needed { "note" } else { "quiet" }) {
-                (rollout.approvals) " of " (rollout.approvals_needed) " approvals"
-            }
+        // The track shows these two waits.
+        @if let Some(waiting) = rollout.waiting.as_ref().filter(|on| !["soak", "approval"].contains(&&*on.kind)) {
+            (wait(waiting))
         }
         @if !rollout.skipped.is_empty() {
             p.quiet { "Protected and left as they were: " (rollout.skipped.join(", ")) }
@@ -222,12 +259,9 @@ fn about(rollout: &v1::Rollout, acts: &Markup) -> Markup {
 fn wait(waiting: &v1::Waiting) -> Markup {
     html! {
         p.note {
-            "◷ "
-            @if waiting.kind == "soak" { "soaks " (words::until(waiting.until_ms)) }
-            @else { (words::message(&waiting.text)) }
-            @if !waiting.refusal.is_empty() {
-                @if waiting.kind != "soak" { "; " (words::message(&waiting.refusal)) }
-            } @else if !waiting.way.is_empty() { ": " code { (waiting.way) } }
+            "◷ " (words::message(&waiting.text))
+            @if !waiting.refusal.is_empty() { "; " (words::message(&waiting.refusal)) }
+            @else if !waiting.way.is_empty() { ": " code { (waiting.way) } }
         }
     }
 }
@@ -274,28 +308,6 @@ fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> M
                 } } }
             }
         }
-    }
-}
-
-/// A summary of an active rollout, for activity lists.
-pub(super) fn summary(rollout: &v1::Rollout) -> Markup {
-    let last = rollout.batches.last();
-    let waits = rollout.waiting.as_ref();
-    html! {
-        (words::rollout(rollout))
-        div.what {
-            a.row href={ "/rollouts/" (rollout.id) } { (rollout.fleet) " to " (rollout.new_release()) }
-            p.quiet { "rollout " (rollout.id) @if !rollout.from.is_empty() { " from " (rollout.old_release()) } }
-        }
-        p.doing { @match (waits, last) {
-            (Some(waits), _) if waits.kind != "soak" => { span.note { (words::message(&waits.text)) } }
-            (_, Some(last)) => {
-                "batch " (rollout.batches.len()) ", " (last.kind) ", " (words::count(last.instances.len(), "instance"))
-                " " (last.phase)
-            }
-            (_, None) => { "plans its first batch" }
-        } }
-        (words::lasted(rollout.began_at_ms, 0))
     }
 }
 
@@ -361,15 +373,7 @@ mod tests {
             ..v1::Rollout::default()
         };
         let soaking = available_actions(&rollout("canary", "soaking", 1));
-        assert_eq!(
-            soaking,
-            [
-                PageAction::Approve,
-                PageAction::Promote,
-                PageAction::Pause,
-                PageAction::AbortRollout
-            ]
-        );
+        assert_eq!(soaking, [PageAction::Promote, PageAction::Pause]);
         let paused = available_actions(&rollout("paused", "passed", 0));
         assert_eq!(paused, [PageAction::Resume, PageAction::AbortRollout]);
         assert_eq!(
@@ -399,14 +403,13 @@ mod tests {
             ..v1::Rollout::default()
         };
         let shown = [
-            about(&rollout, &html! {}),
-            summary(&rollout),
+            about(&rollout, &v1::RolloutOverview::default(), &html! {}),
             table(std::slice::from_ref(&rollout)),
         ];
         for text in shown.map(Markup::into_string) {
             assert!(text.contains("awaiting approval"), "{text}");
             assert!(!text.contains(" rolling"), "{text}");
         }
-        assert!(needs_operator(&rollout));
+        assert!(release::needs_approval(&rollout));
     }
 }

@@ -10,7 +10,7 @@ use tonic::Status;
 use super::actions::{PageAction, button};
 use super::page::PageContent;
 use super::visitor::PageVisitor;
-use super::{ansi, diagnosis, log, runs, waterfall, words};
+use super::{ansi, diagnosis, log, release, runs, waterfall, words};
 use crate::api::ApiService;
 
 /// Rollouts of a run that are shown in its graph.
@@ -42,6 +42,7 @@ pub(super) async fn load(
     let may = visitor.may(AccessVerb::Run, &run.team);
     let awaits_permission = run.pull_request.iter().any(|pull| pull.awaits_permission);
     let acts = html! {
+        @for rollout in &rollouts { (release::review_link(rollout)) }
         @if may && awaits_permission { (button(visitor, PageAction::PermitRun, &run.id, run.seq)) }
         @if may && !run.ended { (button(visitor, PageAction::CancelRun, &run.id, run.seq)) }
         @if may && run.ended && run.version.is_empty() { (button(visitor, PageAction::RetryRun, &run.id, run.seq)) }

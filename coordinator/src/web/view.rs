@@ -122,11 +122,11 @@ impl PageView {
         Ok(page)
     }
 
-    /// Whether the page can offer actions.
+    /// Whether the page's actions can depend on the user. Those of the board depend only on roles.
     pub(super) fn has_actions(&self) -> bool {
         matches!(
             self,
-            PageView::Overview | PageView::Run(_) | PageView::Rollout(_) | PageView::Fleet(_)
+            PageView::Run(_) | PageView::Rollout(_) | PageView::Fleet(_)
         )
     }
 

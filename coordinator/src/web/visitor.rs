@@ -128,7 +128,7 @@ pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> 
         Ok(Some(visitor)) => page::failed(&api, &visitor, &Status::new(Code::NotFound, message)),
         // Reveal nothing about the farm to unauthenticated clients.
         _ => {
-            let body = html! { h1 { "Page not found" } p { a href="/" { "To the overview" } } };
+            let body = html! { h1 { "Page not found" } p { a href="/" { "Go to the board" } } };
             let page = page::bare("Page not found", &body).into_string();
             (StatusCode::NOT_FOUND, Html(page)).into_response()
         }

@@ -46,7 +46,14 @@ pub(super) fn show(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Markup 
     html! {
         h2 { "Steps" }
         table.waterfall {
-            thead.unseen { tr { th { "State" } th { "Step" } th { "When" } th { "Took" } } }
+            thead { tr {
+                th.state { span.unseen { "State" } }
+                th { span.unseen { "Step" } }
+                th.axis { div {
+                    span { "0 s" } span { (words::span((axis.1 - axis.0) / 2)) } span { (words::span(axis.1 - axis.0)) }
+                } }
+                th.number { "Took" }
+            } }
             tbody { @for row in &rows { (self::row(row, axis)) } }
         }
     }
@@ -162,6 +169,35 @@ fn task_rows<'r>(task: &'r v1::Task, error: &str, end: u64, rows: &mut Vec<Water
             bars: bar.into_iter().collect(),
         });
     }
+    rows.extend(disk_row(task, end));
+}
+
+/// What a bake does after its last step, which is often most of its time.
+fn disk_row(task: &v1::Task, end: u64) -> Option<WaterfallRow<'_>> {
+    if task.kind != "bake" || task.steps.iter().any(|step| step.phase != "done") {
+        return None;
+    }
+    let attempt = task.attempts.last()?;
+    let steps = (0..task.steps.len()).filter_map(|place| step_bar(task, place, end).0);
+    let from = steps.map(|bar| bar.to).max()?.max(attempt.granted_at_ms);
+    let to = match attempt.ended_at_ms {
+        0 => end,
+        ended => ended,
+    };
+    let class = words::mark(&task.phase).1;
+    Some(WaterfallRow {
+        href: format!("#{}", task.id),
+        id: task.id.clone(),
+        title: "write the disk and SBOMs".to_owned(),
+        note: String::new(),
+        error: String::new(),
+        phase: &task.phase,
+        state: None,
+        cached: false,
+        step: true,
+        took: Some(to.saturating_sub(from)),
+        bars: vec![WaterfallBar { from, to, class }],
+    })
 }
 
 /// Finished steps record their start time only if the bake has stages. Otherwise they are
@@ -209,15 +245,20 @@ fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
     } else {
         end
     };
-    let starts = rollout.batches.iter().map(|batch| batch.began_at_ms);
-    let ends = starts.clone().skip(1).chain([over]);
-    let bars = rollout.batches.iter().zip(starts.zip(ends));
-    let bars = bars.map(|(batch, (from, to))| WaterfallBar {
-        from,
-        // A gap between batches, so that they can be counted.
-        to: to.saturating_sub((to - from.min(to)) / 20),
-        class: words::mark(&batch.phase).1,
-    });
+    // Soaks, approvals and pauses are the time in which no worker has a batch.
+    let mut bars = vec![WaterfallBar {
+        from: rollout.began_at_ms,
+        to: over,
+        class: "wait",
+    }];
+    for batch in &rollout.batches {
+        let ended = batch.attempts.last().map(|attempt| attempt.ended_at_ms);
+        bars.push(WaterfallBar {
+            from: batch.began_at_ms,
+            to: ended.filter(|at| *at > 0).unwrap_or(over),
+            class: words::mark(&batch.phase).1,
+        });
+    }
     WaterfallRow {
         href: format!("/rollouts/{}", rollout.id),
         id: rollout.id.clone(),
@@ -235,7 +276,7 @@ fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
         cached: false,
         step: false,
         took: Some(over.saturating_sub(rollout.began_at_ms)),
-        bars: bars.collect(),
+        bars,
     }
 }
 
@@ -320,6 +361,34 @@ mod tests {
             text.contains("fatal: no remote") && text.contains("not run"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn the_disk_has_a_row_and_a_wait_for_approval_is_not_drawn_as_work() {
+        let attempts = vec![v1::Attempt {
+            token: 1,
+            granted_at_ms: 100,
+            ended_at_ms: 900,
+            ..v1::Attempt::default()
+        }];
+        let task = v1::Task {
+            kind: "bake".into(),
+            attempts: attempts.clone(),
+            steps: vec![step(1, 50, false)],
+            ..v1::Task::default()
+        };
+        assert_eq!(disk_row(&task, 5000).unwrap().took, Some(750));
+        let waiting = v1::Rollout {
+            batches: vec![v1::Batch {
+                phase: "passed".into(),
+                attempts,
+                ..v1::Batch::default()
+            }],
+            ..v1::Rollout::default()
+        };
+        let bars = rollout(&waiting, 5000).bars;
+        let bars: Vec<_> = bars.iter().map(|bar| (bar.to, bar.class)).collect();
+        assert_eq!(bars, [(5000, "wait"), (900, "good")]);
     }
 
     #[test]

@@ -82,9 +82,26 @@ pub(super) fn message(text: &str) -> Markup {
     html! {
         @if closed {
             @for (place, part) in parts.iter().enumerate() {
-                @if place % 2 == 1 { code { (part) } } @else { (linked(part)) }
+                @if place % 2 == 1 { code { (part) } } @else { (with_times(part)) }
             }
-        } @else { (linked(text)) }
+        } @else { (with_times(text)) }
+    }
+}
+
+/// Shows a timestamp in a message to the second, which the script turns into local time.
+fn with_times(text: &str) -> Markup {
+    const SHAPE: &[u8] = b"0000-00-00T00:00:00.000Z";
+    let fits = |window: &[u8]| {
+        let mut pairs = window.iter().zip(SHAPE);
+        pairs.all(|(byte, shape)| byte == shape || (*shape == b'0' && byte.is_ascii_digit()))
+    };
+    let Some(start) = text.as_bytes().windows(SHAPE.len()).position(fits) else {
+        return linked(text);
+    };
+    let (before, rest) = text.split_at(start);
+    let (at, after) = rest.split_at(SHAPE.len());
+    html! {
+        (linked(before)) time.local datetime=(at) title=(at) { (at[..10]) " " (at[11..19]) " UTC" } (linked(after))
     }
 }
 
@@ -203,6 +220,11 @@ pub(super) fn release(name: &str, revision: u64) -> Markup {
     }
 }
 
+/// The address of the page that compares two versions.
+pub(super) fn compare_path(from: &str, to: &str) -> String {
+    format!("/compare?from={from}&to={to}")
+}
+
 /// Renders a commit, its branch, and whether there were uncommitted changes.
 pub(super) fn source(commit: &str, branch: &str, dirty: bool) -> Markup {
     html! {
@@ -241,6 +263,11 @@ mod tests {
             message(text).into_string(),
             "run <a href=\"/runs/r-7\">r-7</a> holds <code>web</code> &lt;b&gt;: see \
              <a href=\"/rollouts/ro-12\">ro-12</a>, r-x."
+        );
+        let text = message("soaks until 2026-12-26T02:04:00.168Z: ro-1").into_string();
+        assert!(
+            text.contains(">2026-12-26 02:04:00 UTC</time>: <a"),
+            "{text}"
         );
         assert_eq!(message("it`s").into_string(), "it`s");
     }

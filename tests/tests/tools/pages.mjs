@@ -120,6 +120,7 @@ async function steer() {
   await page.getByRole("button", { name: "Sign out" }).waitFor();
   await go("/fleets/web-prod");
   await page.getByText("Roll back …").click();
+  await page.locator("dialog.act:popover-open").getByLabel("Reason").fill("a test");
   await shot("steer");
   await page.getByRole("button", { name: "Roll back web-prod" }).click();
   await page.locator("#about dt:text-is('Rollout') + dd a").click();

@@ -34,6 +34,10 @@ function tellTimes() {
     const text = words[time.className](Math.max(0, time.className === "until" ? -passed : passed));
     if (time.textContent !== text) time.textContent = text;
   }
+  for (const time of document.querySelectorAll("time.local")) {
+    const text = new Date(time.dateTime).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
+    if (time.textContent !== text) time.textContent = text;
+  }
 }
 
 // What changed on the farm.
@@ -50,6 +54,8 @@ function morph(old, next) {
     old.data = next.data;
     return;
   }
+  // A user confirms what they have read, so an open dialog does not change.
+  if (old.matches("dialog.act:popover-open")) return;
   for (const { name } of [...old.attributes]) {
     // A reader opened it.
     if (!next.hasAttribute(name) && name !== "open") old.removeAttribute(name);
@@ -109,22 +115,50 @@ function keepFresh() {
   open();
 }
 
-// Questions behind buttons: the first field has the focus, Escape and a click elsewhere close them.
+// An action's dialog focuses its first field, and catches up with the farm when it closes.
 
-const questions = () => document.querySelectorAll("details.act[open]");
-
-document.addEventListener("toggle", (event) => {
-  if (event.target.matches("details.act[open]")) event.target.querySelector("input:not([type=hidden]), button")?.focus();
-}, true);
-document.addEventListener("click", (event) => {
-  for (const question of questions()) if (!question.contains(event.target)) question.open = false;
-});
-document.addEventListener("keydown", (event) => {
-  if (event.key !== "Escape") return;
-  for (const question of questions()) {
-    question.open = false;
-    question.querySelector("summary").focus();
+document.addEventListener("toggle", ({ target, newState }) => {
+  if (!target.matches("dialog.act")) return;
+  const part = target.closest("section")?.id;
+  if (newState === "open") target.querySelector("form input:not([type=hidden]), form button")?.focus();
+  else if (sent.has(part)) {
+    show(part, []);
+    tellTimes();
   }
+}, true);
+
+// The instance panel shows an instance's page beside the current one.
+
+const PANEL_REFRESH_MS = 2000;
+const panel = document.getElementById("panel");
+// Counts the openings, so that a late response for an earlier one is dropped.
+let opening = 0;
+
+async function fillPanel(address, own) {
+  const text = await fetch(address).then((response) => response.text()).catch(() => "");
+  if (!panel.open || own !== opening) return;
+  const main = new DOMParser().parseFromString(text, "text/html").querySelector("main");
+  if (main) {
+    const content = document.createElement("div");
+    content.append(...main.children);
+    // The page behind the panel has parts with the same ids.
+    for (const element of content.querySelectorAll("[id]")) element.removeAttribute("id");
+    morph(panel.lastElementChild, content);
+    tellTimes();
+  }
+  setTimeout(fillPanel, PANEL_REFRESH_MS, address, own);
+}
+
+document.addEventListener("click", (event) => {
+  if (event.target === panel) panel.close();
+  const link = event.target.closest("a[data-panel]");
+  if (!link || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  opening += 1;
+  panel.querySelector("a").href = link.href;
+  panel.lastElementChild.replaceChildren("Loading …");
+  panel.showModal();
+  fillPanel(link.href, opening);
 });
 
 // The keyboard.

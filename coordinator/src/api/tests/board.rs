@@ -1,0 +1,148 @@
+//! The board, the release page and the rollback dialog.
+
+use oast_model::fleet::ObservedFleet;
+use oast_model::ledger::Command;
+use oast_proto::v1;
+
+use super::group::{PIPELINE, publish, publish_pipeline};
+use super::{ADMIN, FLEET, Member, http};
+use crate::web::tests::{form_of, instance, sign_in};
+
+/// A farm with the fleet `web-prod`, and `live` after it.
+async fn two_fleets() -> Member {
+    let member = Member::with_two_teams().await;
+    member.apply(FLEET).await.unwrap();
+    let live = FLEET.replace("web-prod", "live").replace("8080", "8081");
+    member.apply(&live).await.unwrap();
+    member
+}
+
+async fn active_rollout(member: &Member) -> String {
+    let view = member.farm.read().await.unwrap();
+    view.rollouts().keys().next().unwrap().to_string()
+}
+
+async fn conclude(member: &Member) {
+    let conclude = Command::ConcludeRollout {
+        rollout: active_rollout(member).await.parse().unwrap(),
+        debt: Vec::new(),
+        skipped: Vec::new(),
+    };
+    member.lead(conclude).await;
+}
+
+async fn board(member: &Member, token: &str) -> Vec<v1::BoardService> {
+    let asked = v1::GetBoardRequest::default();
+    let answer = member.fleets(token).get_board(asked).await;
+    answer.unwrap().into_inner().services
+}
+
+async fn page(member: &Member, cookie: &str, path: &str) -> String {
+    let (code, page) = http(member, "GET", path, &[("cookie", cookie)], "").await;
+    assert_eq!(code, 200, "{path}: {page}");
+    page
+}
+
+async fn submit(member: &Member, cookie: &str, action: &str, fields: &str) {
+    let body = format!("form={}&seq=1&{fields}", form_of(cookie));
+    let path = format!("/act/{action}");
+    let (code, text) = http(member, "POST", &path, &[("cookie", cookie)], &body).await;
+    assert_eq!(code, 303, "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_board_orders_fleets_and_counts_the_pushes_between_them() {
+    let member = two_fleets().await;
+    let cookie = sign_in(&member, ADMIN).await;
+    publish(&member, 'a', b"first").await;
+    conclude(&member).await;
+    assert!(
+        page(&member, &cookie, "/")
+            .await
+            .contains("Promote web:1 to live")
+    );
+    submit(&member, &cookie, "promote-version", "on=live&version=web:1").await;
+    conclude(&member).await;
+    for (commit, disk) in [('b', b"second"), ('c', b"third!")] {
+        publish(&member, commit, disk).await;
+        conclude(&member).await;
+    }
+
+    let services = board(&member, ADMIN).await;
+    let [first, second] = &services[0].cells[..] else {
+        panic!("there are two fleets: {services:?}");
+    };
+    assert_eq!((&*first.fleet, first.turn), ("web-prod", 1));
+    assert_eq!((&*second.previous_fleet, second.turn), ("web-prod", 2));
+    assert_eq!(second.commit.as_ref().unwrap().id, "a".repeat(40));
+    let distance = second.distance.as_ref().unwrap();
+    let ids: Vec<&str> = distance.added.iter().map(|one| &one.id[..1]).collect();
+    assert_eq!((ids, distance.complete), (vec!["c", "b"], false));
+    let text = page(&member, "", "/").await;
+    assert!(text.contains("at least 2 commits ahead") && !text.contains("/act/"));
+    let stranger = member.token("fred", "viewer", "ads").await;
+    assert!(board(&member, &stranger).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_approval_is_one_incident_and_its_page_states_both_effects() {
+    let member = two_fleets().await;
+    publish(&member, 'a', b"first").await;
+    conclude(&member).await;
+    let gated = format!("{PIPELINE}    gates: [{{ approval: {{ when: before }} }}]\n");
+    publish_pipeline(&member, 'b', b"second", &gated).await;
+    *member.eye.seen.lock().unwrap() = Some(ObservedFleet {
+        instances: (0..3).map(|n| instance(n, "web:1", true)).collect(),
+        ..ObservedFleet::default()
+    });
+    let id = active_rollout(&member).await;
+    let home = page(&member, "", "/").await;
+    assert_eq!(home.matches("waits for approval").count(), 1, "{home}");
+    assert!(home.contains("Review web-prod"), "{home}");
+
+    let path = format!("/rollouts/{id}");
+    let viewer = member.token("vera", "viewer", "payments").await;
+    let text = page(&member, &sign_in(&member, &viewer).await, &path).await;
+    assert!(text.contains(" must approve") && !text.contains("/act/"));
+    let operator = member.token("olga", "operator", "payments").await;
+    let cookie = sign_in(&member, &operator).await;
+    let text = page(&member, &cookie, &path).await;
+    for part in [
+        "Deploys web:2 to 3 instances of web-prod.",
+        "blocks web:2 on web-prod.",
+        "Commit bbbbbbbb",
+        "/act/approve",
+        "Reject web:2",
+    ] {
+        assert!(text.contains(part), "{part} in {text}");
+    }
+    submit(&member, &cookie, "approve", &format!("on={id}")).await;
+    let text = page(&member, &cookie, &path).await;
+    assert!(text.contains("by olga") && !text.contains("/act/approve"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
+    let member = two_fleets().await;
+    for commit in '1'..='8' {
+        publish(&member, commit, commit.to_string().as_bytes()).await;
+        conclude(&member).await;
+    }
+    let revoke = Command::RevokeVersion {
+        version: "web:6".parse().unwrap(),
+        reason: Some("leaked key".into()),
+    };
+    member.lead(revoke).await;
+    let cookie = sign_in(&member, ADMIN).await;
+    let text = page(&member, &cookie, "/fleets/web-prod").await;
+    let choices = text.split("type=\"radio\" name=\"version\" value=\"");
+    let choices: Vec<&str> = choices.skip(1).map(|rest| &rest[..5]).collect();
+    assert_eq!(choices, ["web:7", "web:5", "web:4", "web:3", "web:2"]);
+
+    let fields = "on=web-prod&version=web:5&reason=slow+checkout";
+    submit(&member, &cookie, "roll-back", fields).await;
+    conclude(&member).await;
+    let text = page(&member, "", "/fleets/web-prod").await;
+    let banner = "Rolled back to web:5 by admin: slow checkout";
+    assert!(text.contains(banner), "{text}");
+}
