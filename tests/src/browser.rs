@@ -12,7 +12,7 @@ use crate::need;
 use crate::wait::{seen, until_blocking};
 
 /// Debian's browser itself, without the flags that its start script adds.
-const CHROMIUM: &str = "/usr/lib/chromium/chromium";
+pub const CHROMIUM: &str = "/usr/lib/chromium/chromium";
 /// How long a sign-in may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 

@@ -37,6 +37,7 @@ mod rollouts;
 mod services;
 mod shared_store;
 mod store_migration;
+mod stories;
 mod teams_as_code;
 mod tls;
 mod watched;

@@ -31,6 +31,7 @@ mod command;
 mod dashboards;
 mod dist;
 mod fuzz;
+mod pictures;
 mod problem;
 mod record;
 mod reference;
@@ -80,6 +81,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   dist [--binary FILE] [--any-size] [--image | --no-image]
                    what people install: a tarball, a Debian package, a container image
   dashboards       regenerate deploy/grafana/dashboards
+  pictures         regenerate docs/pictures from the suite `stories`
   reference        write docs/configuration.md and docs/keys.md
   tidy             only the repository's own rules
   sim [OPTION..]   the farm simulated from many seeds; --seeds N, --from SEED, --seed S for one
@@ -115,6 +117,7 @@ fn main() -> ExitCode {
         ["bench", "upload"] => bench::upload(&workspace),
         ["dist", args @ ..] => dist::run(&workspace, args),
         ["dashboards"] => dashboards::run(&workspace),
+        ["pictures"] => pictures::run(&workspace),
         ["reference"] => reference::run(&workspace),
         ["tidy"] => tidy::run(&workspace),
         ["sim", args @ ..] => sim::run(&workspace, args),
