@@ -23,6 +23,8 @@ mod charts;
 mod cluster;
 mod commands;
 mod commits;
+mod compare;
+mod delivery;
 mod diagnosis;
 mod expiry;
 mod filters;
@@ -37,6 +39,7 @@ mod log_links;
 mod offers;
 mod overview;
 mod page;
+mod pipeline;
 mod provider;
 mod release;
 mod rollback;
@@ -44,6 +47,7 @@ mod rollout;
 mod run;
 mod runs;
 mod scaling;
+mod search;
 mod session;
 mod sharing;
 mod team;
@@ -85,6 +89,7 @@ pub fn routes(api: ApiService) -> Router {
         // Also matches a version as `/images/{team}/{name}/{number}`.
         .route("/images/{name}/{number}/{document}", get(view::show))
         .route("/images/{team}/{name}/{number}/{document}", get(view::show))
+        .route("/act/run", post(pipeline::start::start_run))
         .route("/act/{what}", post(actions::act))
         .layer(Extension(live::LiveViews::new()))
         .layer(from_fn_with_state(api.clone(), visitor::admit));

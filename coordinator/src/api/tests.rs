@@ -10,6 +10,7 @@ mod expiry;
 mod group;
 mod hosted;
 mod hosted_in_ledger;
+mod insights;
 mod keys;
 mod limits;
 mod lists;

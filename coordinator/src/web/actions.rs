@@ -7,7 +7,6 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use constant_time_eq::constant_time_eq;
 use maud::{Markup, html};
 use oast_model::digest::Digest;
 use oast_model::fleet::VersionRef;
@@ -298,13 +297,8 @@ async fn perform_action(
         return Err(Status::new(Code::InvalidArgument, "this form is too long"));
     }
     let sent: ActionForm = session::read(body)?;
-    let form = visitor.form.as_deref().unwrap_or_default();
-    let ours = !form.is_empty() && constant_time_eq(sent.form.as_bytes(), form.as_bytes());
-    if !ours || is_foreign {
-        let message =
-            "this form belongs to another session: reload the previous page and try again";
-        return Err(Status::new(Code::PermissionDenied, message));
-    }
+    let form = &sent.form;
+    visitor.check_form(form, is_foreign)?;
     let (on, seq, version) = (&sent.on, sent.seq, &sent.version);
     let press = format!("{form} {} {on} {seq} {version}", act.name());
     let request_id = format!("page-{}", Digest::of(press.as_bytes()).short());

@@ -7,6 +7,7 @@ use axum::response::{IntoResponse, Response};
 use oast_model::digest::Digest;
 
 const STYLE: &str = include_str!("assets/oast.css");
+const INSIGHTS_STYLE: &str = include_str!("assets/insights.css");
 const SCRIPT: &str = include_str!("assets/oast.js");
 const LOG: &str = include_str!("assets/log.js");
 const ICON: &str = include_str!("assets/oast.svg");
@@ -14,6 +15,7 @@ const ICON: &str = include_str!("assets/oast.svg");
 pub(super) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
     let (kind, content) = match name.as_str() {
         "oast.css" => ("text/css; charset=utf-8", STYLE),
+        "insights.css" => ("text/css; charset=utf-8", INSIGHTS_STYLE),
         "oast.js" => ("text/javascript; charset=utf-8", SCRIPT),
         "log.js" => ("text/javascript; charset=utf-8", LOG),
         "oast.svg" => ("image/svg+xml", ICON),

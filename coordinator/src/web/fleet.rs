@@ -37,7 +37,7 @@ pub(super) async fn load_all(
 ) -> Result<PageContent, Status> {
     let fleets = all(api, visitor).await?;
     let body = html! {
-        h1 { "Fleets" }
+        div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
         @if fleets.is_empty() {
             p.empty { "No fleet yet. " code { "oast apply -f fleet.yaml" } " makes one." }
         }

@@ -14,8 +14,9 @@ use super::visitor::PageVisitor;
 use crate::api::ApiService;
 
 /// The navigation entries, each with the shortcut key that follows `g`.
-const WAYS: [(&str, &str, &str); 10] = [
+const WAYS: [(&str, &str, &str); 11] = [
     ("/", "Board", "o"),
+    ("/pipelines", "Pipelines", "p"),
     ("/runs", "Runs", "r"),
     ("/rollouts", "Rollouts", "l"),
     ("/fleets", "Fleets", "f"),
@@ -121,6 +122,7 @@ fn head(title: &str) -> Markup {
         title { (title) " · oast" }
         link rel="icon" href="/assets/oast.svg" type="image/svg+xml";
         link rel="stylesheet" href="/assets/oast.css";
+        link rel="stylesheet" href="/assets/insights.css";
     }
 }
 
@@ -145,6 +147,10 @@ pub(super) fn frame(
                         @for (path, name, key) in WAYS {
                             a href=(path) data-key=(key) aria-current=[(path == page.way).then_some("page")] { (name) }
                         }
+                    }
+                    form.search-box role="search" aria-label="Farm" action="/search" {
+                        input name="q" aria-label="Search for a commit, run, version, fleet or package" placeholder="Search"
+                            maxlength="255" autocomplete="off" spellcheck="false";
                     }
                     div.who {
                         p.farm { (farm) }

@@ -105,7 +105,7 @@ async fn pages_have_no_inline_code_and_other_hosts_get_none() {
         "{page}"
     );
     assert!(!page.contains("style=") && !page.contains("onclick") && !page.contains("<style"));
-    for asset in ["oast.css", "oast.js", "log.js", "oast.svg"] {
+    for asset in ["oast.css", "insights.css", "oast.js", "log.js", "oast.svg"] {
         let (code, _) = http(&member, "GET", &format!("/assets/{asset}"), &[], "").await;
         assert_eq!(code, 200, "{asset}");
     }

@@ -190,8 +190,8 @@ fn difference(
                 button { "Compare" }
             }
         }
-        p.quiet { (shared) " of " (version.layers.len()) " layers are the same. Files: "
-            code { "oast image diff " (other.version) " " (version.version) } }
+        p.quiet { (shared) " of " (version.layers.len()) " layers are the same. "
+            a href=(words::compare_path(&other.version, &version.version)) { "Compare commits and files" } }
         @if changed.is_empty() { p.empty { "The same packages in the same versions." } }
         @else { table.rows {
             thead { tr { th { "" } th { "Package" } th { "Before" } th { "Now" } } }

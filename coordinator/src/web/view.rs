@@ -18,8 +18,8 @@ use super::live::{LiveViews, RenderPace};
 use super::page::{self, PageContent};
 use super::visitor::PageVisitor;
 use super::{
-    activity, cluster, fleet, image, instance, live, overview, rollout, run, runs, team, version,
-    worker,
+    activity, cluster, compare, delivery, fleet, image, instance, live, overview, pipeline,
+    rollout, run, runs, search, team, version, worker,
 };
 use crate::api::ApiService;
 
@@ -27,8 +27,13 @@ use crate::api::ApiService;
 const LIVE: &str = "live";
 
 /// The router's page paths, which [`PageView::at`] parses.
-pub(crate) const PATHS: [&str; 19] = [
+pub(crate) const PATHS: [&str; 24] = [
     "/",
+    "/pipelines",
+    "/pipelines/{team}/{name}",
+    "/compare",
+    "/search",
+    "/delivery",
     "/runs",
     "/runs/{id}",
     "/rollouts",
@@ -53,6 +58,12 @@ pub(crate) const PATHS: [&str; 19] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PageView {
     Overview,
+    Pipelines,
+    /// `TEAM/NAME`, and the branch.
+    Pipeline(String, pipeline::BranchQuery),
+    Compare(compare::ReleasePair),
+    Search(search::SearchQuery),
+    Delivery(delivery::PeriodQuery),
     Runs(runs::RunQuery),
     Run(String),
     Rollouts(rollout::RolloutQuery),
@@ -79,6 +90,13 @@ impl PageView {
         let words: Vec<&str> = uri.path().split('/').filter(|w| !w.is_empty()).collect();
         Some(match words.as_slice() {
             [] => PageView::Overview,
+            ["pipelines"] => PageView::Pipelines,
+            ["pipelines", team, name] => {
+                PageView::Pipeline(format!("{team}/{name}"), Query::try_from_uri(uri).ok()?.0)
+            }
+            ["compare"] => PageView::Compare(Query::try_from_uri(uri).ok()?.0),
+            ["search"] => PageView::Search(Query::try_from_uri(uri).ok()?.0),
+            ["delivery"] => PageView::Delivery(Query::try_from_uri(uri).ok()?.0),
             ["runs"] => PageView::Runs(Query::try_from_uri(uri).ok()?.0),
             ["runs", id] => PageView::Run((*id).to_owned()),
             ["rollouts"] => PageView::Rollouts(Query::try_from_uri(uri).ok()?.0),
@@ -138,6 +156,11 @@ impl PageView {
     ) -> Result<PageContent, Status> {
         match self {
             PageView::Overview => overview::load(api, visitor).await,
+            PageView::Pipelines => pipeline::load_all(api, visitor).await,
+            PageView::Pipeline(name, branch) => pipeline::load(api, visitor, name, branch).await,
+            PageView::Compare(pair) => compare::load(api, visitor, pair, whole).await,
+            PageView::Search(query) => search::load(api, visitor, query, whole).await,
+            PageView::Delivery(period) => delivery::load(api, visitor, period).await,
             PageView::Runs(asked) => runs::load(api, visitor, asked).await,
             PageView::Run(id) => run::load(api, visitor, id, whole).await,
             PageView::Rollouts(asked) => rollout::load_all(api, visitor, asked).await,
@@ -170,6 +193,9 @@ impl PageView {
             PageView::Overview | PageView::Fleets | PageView::Workers | PageView::Cluster => {
                 (1000, 2000)
             }
+            // Each refresh reads many finished records.
+            PageView::Pipeline(..) => (3000, 30_000),
+            PageView::Delivery(_) => (30_000, 60_000),
             _ => (1000, 10_000),
         };
         RenderPace {

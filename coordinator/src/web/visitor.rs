@@ -8,6 +8,7 @@ use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{Html, IntoResponse, Response};
+use constant_time_eq::constant_time_eq;
 use maud::html;
 use oast_daemon::secret::Secret;
 use oast_model::names::TeamName;
@@ -57,6 +58,17 @@ impl PageVisitor {
     pub(super) fn may(&self, verb: AccessVerb, team: &str) -> bool {
         let team = team.parse::<TeamName>().ok();
         self.form.is_some() && self.caller.may(verb, team.as_ref()).is_ok()
+    }
+
+    /// Refuses a form that lacks this session's CSRF token or comes from another origin.
+    pub(super) fn check_form(&self, token: &str, is_foreign: bool) -> Result<(), Status> {
+        let own = self.form.as_deref().unwrap_or_default();
+        if !own.is_empty() && constant_time_eq(token.as_bytes(), own.as_bytes()) && !is_foreign {
+            return Ok(());
+        }
+        let message =
+            "this form belongs to another session: reload the previous page and try again";
+        Err(Status::new(Code::PermissionDenied, message))
     }
 
     /// Builds an API request on behalf of this visitor.

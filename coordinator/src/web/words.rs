@@ -134,6 +134,18 @@ pub(super) fn span(ms: u64) -> String {
     }
 }
 
+/// A duration, or a dash if there is none.
+pub(super) fn span_or_dash(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "–".to_owned(), span)
+}
+
+/// A path with the parameters that have a value.
+pub(super) fn url_with_query(path: &str, parameters: &[(&str, &str)]) -> String {
+    let parameters = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let mut query = form_urlencoded::Serializer::new(String::new());
+    format!("{path}?{}", query.extend_pairs(parameters).finish())
+}
+
 /// A past time. It shows the date and time, which the script replaces with a relative time.
 pub(super) fn moment(ms: u64) -> Markup {
     let at = Timestamp::from_millis(ms).to_string();

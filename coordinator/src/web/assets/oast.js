@@ -182,7 +182,7 @@ document.addEventListener("keydown", (event) => {
     case "g": going = true; return;
     case "j": step(1); return;
     case "k": step(-1); return;
-    case "/": document.querySelector("input[type=search], form.filters input")?.focus(); break;
+    case "/": (document.querySelector("input[type=search], form.filters input") ?? document.querySelector(".search-box input"))?.focus(); break;
     case "?": document.getElementById("keys").showModal(); break;
     default: return;
   }
