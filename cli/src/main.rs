@@ -30,9 +30,11 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use oast_daemon::exit::{ProcessExit, TABLE};
 use oast_sandbox::{isolate, preflight};
+
+use crate::output::OutputFormat;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -158,7 +160,16 @@ fn main() -> ExitCode {
 fn parse_cli() -> Result<Cli, clap::Error> {
     let mut command = help::grouped(Cli::command());
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    output::adapt_to_terminal(is_wide_output(&matches));
     Cli::from_arg_matches(&matches).map_err(|err| err.format(&mut command))
+}
+
+/// Whether the command line has `-o wide`.
+fn is_wide_output(matches: &ArgMatches) -> bool {
+    let format = matches.try_get_one::<OutputFormat>("format");
+    let inner = matches.subcommand();
+    matches!(format, Ok(Some(OutputFormat::Wide)))
+        || inner.is_some_and(|(_, inner)| is_wide_output(inner))
 }
 
 fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
@@ -352,6 +363,20 @@ mod tests {
             if let Err(err) = parse(line) {
                 panic!("`{line}`: {err}");
             }
+        }
+    }
+
+    #[test]
+    fn wide_output_is_found_at_any_depth() {
+        for (line, is_wide) in [
+            ("oast run list -o wide", true),
+            ("oast image list -o wide", true),
+            ("oast run list", false),
+            ("oast image sbom web --format spdx", false),
+            ("oast version", false),
+        ] {
+            let matches = Cli::command().try_get_matches_from(line.split(' '));
+            assert_eq!(is_wide_output(&matches.unwrap()), is_wide, "{line}");
         }
     }
 

@@ -4,18 +4,21 @@
 //! commit subjects, reasons) is stripped of control sequences, except colours in logs. `anstream`
 //! disables colours without a terminal or when NO_COLOR is set.
 
+mod layout;
+
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, ValueEnum};
-use comfy_table::{CellAlignment, ColumnConstraint, Table, presets};
 use oast_daemon::clock::{Clock, SystemClock};
+use oast_daemon::config::process_env;
 use oast_daemon::exit::ProcessExit;
 use oast_model::terminal::{self, LinePiece};
 use serde::Serialize;
 
 use crate::fail::CliError;
 pub use crate::sanitize::plain;
+pub use layout::{ColumnRules, adapt_to_terminal, facts, table, table_with};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -132,43 +135,6 @@ pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-" } else { text }.to_owned()
 }
 
-/// Renders a table without borders, as other tools do.
-pub fn table<const N: usize>(
-    heads: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(heads);
-    for row in rows {
-        table.add_row(row.iter().map(|cell| plain(cell)));
-    }
-    let last = N.saturating_sub(1);
-    for (place, column) in table.column_iter_mut().enumerate() {
-        column.set_padding((0, if place == last { 0 } else { 2 }));
-        column.set_cell_alignment(CellAlignment::Left);
-        column.set_constraint(ColumnConstraint::ContentWidth);
-    }
-    let mut text = String::new();
-    for line in table.lines() {
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    text
-}
-
-/// Renders `label  value` lines with aligned labels, omitting empty values.
-pub fn facts(pairs: &[(&str, String)]) -> String {
-    let shown = || pairs.iter().filter(|(_, value)| !value.is_empty());
-    let width = shown().map(|(label, _)| label.len()).max().unwrap_or(0);
-    let mut text = String::new();
-    for (label, value) in shown() {
-        // Writing to a String cannot fail.
-        let _ = writeln!(text, "{label:width$}  {}", plain(value));
-    }
-    text
-}
-
 /// What remains visible of a program's output: of an overwritten line, only its last state.
 pub fn output_lines(text: &str) -> String {
     text.split('\n')
@@ -197,6 +163,12 @@ pub fn now_ms() -> u64 {
     SystemClock.wall().as_millis()
 }
 
+/// The time up to which ages are counted. `OAST_TEST_NOW_MS` fixes it for snapshots of the output.
+fn display_time_ms() -> u64 {
+    let fixed = process_env("OAST_TEST_NOW_MS").and_then(|text| text.parse().ok());
+    fixed.unwrap_or_else(now_ms)
+}
+
 /// Formats a duration: `850ms`, `4.2s`, `3m05s`, `2h10m`, `5d`.
 pub fn span(ms: u64) -> String {
     let seconds = ms / 1000;
@@ -213,7 +185,7 @@ pub fn span(ms: u64) -> String {
 pub fn ago(at_ms: u64) -> String {
     match at_ms {
         0 => String::new(),
-        at => match now_ms().saturating_sub(at) {
+        at => match display_time_ms().saturating_sub(at) {
             recent @ 0..60_000 => format!("{}s ago", recent / 1000),
             longer => format!("{} ago", span(longer)),
         },
@@ -222,7 +194,7 @@ pub fn ago(at_ms: u64) -> String {
 
 /// Formats the duration between two times, or until now if the end is unset.
 pub fn took(from_ms: u64, to_ms: u64) -> String {
-    let to = if to_ms == 0 { now_ms() } else { to_ms };
+    let to = if to_ms == 0 { display_time_ms() } else { to_ms };
     if from_ms == 0 {
         String::new()
     } else {
@@ -322,28 +294,6 @@ pub const DECLINED: ProcessExit = ProcessExit::Interrupted;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn tables_have_plain_columns_without_trailing_space() {
-        let rows = [
-            ["r-1".to_owned(), "x".to_owned()],
-            ["r-1000".to_owned(), String::new()],
-        ];
-        assert_eq!(
-            table(["RUN", "PHASE"], rows),
-            "RUN     PHASE\nr-1     x\nr-1000\n"
-        );
-    }
-
-    #[test]
-    fn facts_leave_out_what_is_empty() {
-        let pairs = [
-            ("Run", "r-1".to_owned()),
-            ("Commit", String::new()),
-            ("Team", "demo".to_owned()),
-        ];
-        assert_eq!(facts(&pairs), "Run   r-1\nTeam  demo\n");
-    }
 
     #[test]
     fn only_colours_pass_from_a_log_to_the_terminal() {

@@ -20,7 +20,7 @@ use super::{block_on, evidence};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, ago, facts, note, table};
+use crate::output::{ColumnRules, OutputArgs, ago, facts, note, table_with};
 
 /// Inspect fleets and their instances
 #[derive(Debug, clap::Args)]
@@ -135,7 +135,11 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                     },
                 ]
             });
-            table(
+            table_with(
+                ColumnRules {
+                    optional: &["PROVIDER", "TEAM", "ADDRESS", "ROLLOUT"],
+                    truncated: &[],
+                },
                 [
                     "FLEET", "TEAM", "PROVIDER", "STATUS", "HEALTHY", "TARGET", "ROLLOUT",
                     "ADDRESS", "NOTE",
@@ -412,7 +416,11 @@ fn detail(fleet: &json::Fleet) -> String {
             },
         ]
     });
-    text.push_str(&table(
+    text.push_str(&table_with(
+        ColumnRules {
+            optional: &["REPLACED", "ADDRESS"],
+            truncated: &[],
+        },
         [
             "INSTANCE", "VERSION", "STATE", "HEALTH", "ADDRESS", "REPLACED", "NOTE",
         ],

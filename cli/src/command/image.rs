@@ -11,7 +11,9 @@ use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, ago, bytes, count, facts, plain, short, table};
+use crate::output::{
+    ColumnRules, OutputArgs, ago, bytes, count, facts, plain, short, table, table_with,
+};
 
 mod channel;
 mod checksum;
@@ -338,7 +340,11 @@ pub async fn list(
                         ago(version.published_at_ms),
                     ]
                 });
-            let mut text = table(
+            let mut text = table_with(
+                ColumnRules {
+                    optional: &["ARCH", "TEAM", "BASE", "PACKAGES", "DISK"],
+                    truncated: &[],
+                },
                 [
                     "VERSION",
                     "CHANNELS",

@@ -25,7 +25,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    DECLINED, OutputArgs, ago, confirm, count, facts, note, phase, plain, state, table, took,
+    ColumnRules, DECLINED, OutputArgs, ago, confirm, count, facts, note, phase, plain, state,
+    table_with, took,
 };
 
 /// Rollouts per page.
@@ -302,10 +303,8 @@ pub async fn list(
         |rollouts| {
             let rows = rollouts.iter().map(|rollout| {
                 [
-                    match fleet.as_str() {
-                        "" => format!("{} {}", rollout.id, rollout.fleet),
-                        _ => rollout.id.clone(),
-                    },
+                    rollout.id.clone(),
+                    rollout.fleet.clone(),
                     json::state(rollout.status.as_ref(), &rollout.phase),
                     release::name(&rollout.from, rollout.from_revision),
                     release::name(&rollout.to, rollout.to_revision),
@@ -318,9 +317,13 @@ pub async fn list(
                     },
                 ]
             });
-            table(
+            table_with(
+                ColumnRules {
+                    optional: &["TOOK", "RUN", "FROM"],
+                    truncated: &["REASON"],
+                },
                 [
-                    "ROLLOUT", "PHASE", "FROM", "TO", "RUN", "BEGAN", "TOOK", "REASON",
+                    "ROLLOUT", "FLEET", "STATUS", "FROM", "TO", "RUN", "STARTED", "TOOK", "REASON",
                 ],
                 rows,
             )

@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, ago, or_dash, span, table};
+use crate::output::{ColumnRules, OutputArgs, ago, or_dash, span, table_with};
 
 /// Run a worker, or list the farm's workers
 #[derive(Debug, clap::Args)]
@@ -188,7 +188,11 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                     worker.capabilities.join(" "),
                 ]
             });
-            table(
+            table_with(
+                ColumnRules {
+                    optional: &["COMMIT", "ARCH", "CONNECTED", "VERSION", "REGION"],
+                    truncated: &[],
+                },
                 [
                     "WORKER",
                     "REGION",

@@ -6,7 +6,7 @@ use oast_proto::v1;
 
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, confirm, facts, note, or_dash, table};
+use crate::output::{ColumnRules, DECLINED, OutputArgs, confirm, facts, note, or_dash, table_with};
 
 /// Raft membership commands.
 #[derive(Debug, clap::Subcommand)]
@@ -120,7 +120,11 @@ fn peers(peers: &[json::Peer]) -> String {
             or_dash(&peer.commit),
         ]
     });
-    table(
+    table_with(
+        ColumnRules {
+            optional: &["COMMIT", "MATCHED"],
+            truncated: &[],
+        },
         [
             "MEMBER", "ADDRESS", "ROLE", "VOTES", "MATCHED", "LAG", "ANSWERS", "CLOCK", "VERSION",
             "COMMIT",

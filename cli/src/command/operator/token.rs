@@ -10,7 +10,9 @@ use oast_proto::v1;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{DECLINED, OutputArgs, ago, confirm, note, now_ms, or_dash, span, table};
+use crate::output::{
+    ColumnRules, DECLINED, OutputArgs, ago, confirm, note, now_ms, or_dash, span, table_with,
+};
 
 /// Manage access tokens
 #[derive(Debug, clap::Subcommand)]
@@ -204,7 +206,11 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     or_dash(&ago(token.last_used_at_ms)),
                 ]
             });
-            table(
+            table_with(
+                ColumnRules {
+                    optional: &["BY", "MADE"],
+                    truncated: &[],
+                },
                 [
                     "NAME",
                     "ROLE",

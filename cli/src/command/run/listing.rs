@@ -6,7 +6,9 @@ use oast_proto::v1;
 use super::{RunListArgs, first_line};
 use crate::context::ConnectArgs;
 use crate::json;
-use crate::output::{OutputArgs, OutputFormat, ago, note, short, table, took};
+use crate::output::{
+    ColumnRules, OutputArgs, OutputFormat, ago, note, or_dash, short, table, table_with, took,
+};
 
 /// Lists runs.
 pub async fn list(
@@ -73,34 +75,55 @@ pub async fn list(
             if output.format == OutputFormat::Wide {
                 return wide(runs);
             }
-            let rows = runs.iter().map(|run| {
-                [
-                    run.id.clone(),
-                    json::state(run.status.as_ref(), &run.phase),
-                    run.pipeline.clone(),
-                    marked_commit(short(&run.commit), run.dirty, "+"),
-                    run.version.clone(),
-                    ago(run.started_at_ms),
-                    took(run.started_at_ms, run.ended_at_ms),
-                    first_line(match (run.waiting.as_str(), run.reason.as_str()) {
-                        ("", "") => run.subject.as_str(),
-                        ("", reason) => reason,
-                        (waiting, _) => waiting,
-                    }),
-                ]
-            });
-            table(
-                [
-                    "RUN", "PHASE", "PIPELINE", "COMMIT", "VERSION", "STARTED", "TOOK", "ABOUT",
-                ],
-                rows,
-            )
+            run_table(runs)
         },
     )?;
     if !token.is_empty() && output.is_text() {
         note("There are older runs: --limit N shows more.");
     }
     Ok(ProcessExit::Ok)
+}
+
+/// Renders runs with the columns that fit the terminal.
+fn run_table(runs: &[json::Run]) -> String {
+    let rules = ColumnRules {
+        optional: &["AUTHOR", "TOOK", "VERSION", "NOTE", "COMMIT"],
+        truncated: &["BRANCH", "SUBJECT", "AUTHOR", "NOTE"],
+    };
+    let headings = [
+        "RUN", "STATUS", "PIPELINE", "BRANCH", "COMMIT", "SUBJECT", "AUTHOR", "VERSION", "STARTED",
+        "TOOK", "NOTE",
+    ];
+    let rows = runs.iter().map(|run| {
+        [
+            run.id.clone(),
+            json::state(run.status.as_ref(), &run.phase),
+            or_dash(&run.pipeline),
+            or_dash(&run.branch),
+            or_dash(&marked_commit(short(&run.commit), run.dirty, "+")),
+            or_dash(&first_line(&run.subject)),
+            or_dash(author_name(&run.author)),
+            or_dash(&run.version),
+            ago(run.started_at_ms),
+            took(run.started_at_ms, run.ended_at_ms),
+            first_line(run_note(run)),
+        ]
+    });
+    table_with(rules, headings, rows)
+}
+
+/// What a run is waiting for, or why it did not succeed.
+fn run_note(run: &json::Run) -> &str {
+    match (run.waiting.as_str(), run.phase.as_str()) {
+        ("", "succeeded") => "",
+        ("", _) => &run.reason,
+        (waiting, _) => waiting,
+    }
+}
+
+/// The name in `Name <address>`.
+fn author_name(author: &str) -> &str {
+    author.split_once(" <").map_or(author, |(name, _)| name)
 }
 
 /// A commit, with a mark if the run has changes beyond it. Empty for a run without a commit.
@@ -137,7 +160,7 @@ fn wide(runs: &[json::Run]) -> String {
     });
     let heads = [
         "RUN",
-        "PHASE",
+        "STATUS",
         "TEAM",
         "PIPELINE",
         "REPOSITORY",
@@ -148,7 +171,7 @@ fn wide(runs: &[json::Run]) -> String {
         "BY",
         "STARTED",
         "TOOK",
-        "ABOUT",
+        "SUBJECT",
         "REASON",
     ];
     table(heads, rows)
@@ -166,6 +189,22 @@ mod tests {
             ..v1::Run::default()
         });
         assert!(wide(&[run]).contains(&waiting));
+    }
+
+    #[test]
+    fn a_run_keeps_its_subject_and_only_a_failure_adds_its_reason() {
+        let row = |phase: &str| {
+            run_table(&[json::Run::from(v1::Run {
+                phase: phase.into(),
+                subject: "Fix the cart".into(),
+                author: "Ann <ann@example.com>".into(),
+                reason: "the reason".into(),
+                ..v1::Run::default()
+            })])
+        };
+        assert!(row("succeeded").contains("Fix the cart  Ann  "));
+        assert!(!row("succeeded").contains("the reason"));
+        assert!(row("failed").contains("the reason"));
     }
 
     #[test]
