@@ -169,7 +169,12 @@ impl ConnectArgs {
 
     /// Whether the command line names the team, so that bare names mean only its objects.
     pub fn has_team_flag(&self) -> bool {
-        self.team.as_ref().is_some_and(|team| !team.is_empty())
+        self.team_flag().is_some()
+    }
+
+    /// The team on the command line, ignoring the environment and the context.
+    pub fn team_flag(&self) -> Option<&str> {
+        self.team.as_deref().filter(|team| !team.is_empty())
     }
 
     /// The team from the flag or the environment, ignoring the context.

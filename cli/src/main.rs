@@ -344,6 +344,8 @@ mod tests {
             "oast context set acme --addr https://m1.example:7443 --ca pki/ca.pem",
             "oast run list --ca pki/ca.pem --addr https://m1.example:7443",
             "oast operator token create ci --role operator --for-team demo",
+            "oast operator worker reserve w1 demo shop",
+            "oast operator worker reserve w1 --for-team demo --for-team shop",
             "oast operator snapshot save farm.oast",
             "oast operator snapshot inspect farm.oast -o json",
             "oast operator snapshot restore farm.oast --data-dir d --member 2 --members 1,2,3 --cluster-id demo.28123456.9f3a11c2",
@@ -363,6 +365,51 @@ mod tests {
             if let Err(err) = parse(line) {
                 panic!("`{line}`: {err}");
             }
+        }
+    }
+
+    #[test]
+    fn earlier_names_of_flags_and_commands_mean_the_same() {
+        for (earlier, current) in [
+            (
+                "operator token create ci --expires 9d",
+                "operator token create ci --ttl 9d",
+            ),
+            (
+                "operator pki issue member m1 --host h --life 9d --issuer-life 90d",
+                "operator pki issue member m1 --host h --ttl 9d --issuer-ttl 90d",
+            ),
+            (
+                "fleet release g/s --azure w --plan",
+                "fleet disown g/s --azure w --dry-run",
+            ),
+            (
+                "rollout terraform web --plan",
+                "rollout terraform web --dry-run",
+            ),
+            ("rollout promote web --full", "rollout skip-soak web --full"),
+            ("retry r-1 --from 2", "retry r-1 --step 2"),
+            ("watch --all --from 5", "watch --all --after 5"),
+            (
+                "packer lint --from debian-12",
+                "packer lint --base debian-12",
+            ),
+            (
+                "image unshare web --from pay",
+                "image unshare web --with pay",
+            ),
+            ("image export web -o web.raw", "image export web -f web.raw"),
+            (
+                "image export web --output web.raw",
+                "image export web --file web.raw",
+            ),
+            ("quickstart --data d", "quickstart --data-dir d"),
+            ("doctor --data d", "doctor --data-dir d"),
+            ("run --input a=1", "run --var a=1"),
+            ("run list --status failed", "run list --phase failed"),
+        ] {
+            let parsed = |line: &str| format!("{:?}", parse(&format!("oast {line}")).unwrap());
+            assert_eq!(parsed(earlier), parsed(current));
         }
     }
 

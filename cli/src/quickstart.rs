@@ -60,7 +60,12 @@ const LOG_LINES: usize = 15;
 #[derive(Args, Clone, Debug)]
 pub struct QuickstartArgs {
     /// Directory for all of the farm's data.
-    #[arg(long, value_name = "DIR", default_value = ".oast/quickstart")]
+    #[arg(
+        long = "data-dir",
+        alias = "data",
+        value_name = "DIR",
+        default_value = ".oast/quickstart"
+    )]
     data: PathBuf,
     /// First loopback port for members, local cloud and workers; the fleet listens on this
     /// port + 637.
@@ -152,7 +157,7 @@ async fn quickstart(
     // Overlay options are separated by commas and colons.
     if root.display().to_string().contains([',', ':', '\\', '"']) {
         bail!(
-            "{} holds a character that overlay mounts cannot take: use another --data",
+            "{} holds a character that overlay mounts cannot take: use another --data-dir",
             root.display()
         );
     }

@@ -44,10 +44,7 @@ pub async fn follow(
         failed = told.follow(client, &filter) => return Err(failed),
     };
     if told.at > 0 {
-        note(format!(
-            "Go on from here: oast watch --all --from {}",
-            told.at
-        ));
+        note(format!("To resume: oast watch --all --after {}", told.at));
     }
     Ok(exit)
 }

@@ -50,7 +50,12 @@ const ADMIN_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Data directory to check
-    #[arg(long, value_name = "DIR", default_value = ".oast/quickstart")]
+    #[arg(
+        long = "data-dir",
+        alias = "data",
+        value_name = "DIR",
+        default_value = ".oast/quickstart"
+    )]
     data: PathBuf,
     /// Check this host against a member or worker configuration instead
     #[arg(long, value_name = "FILE", conflicts_with = "azure")]
@@ -145,7 +150,7 @@ async fn azure(
 async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
     let made = create_missing_dirs(data);
     if let Err((at, err)) = &made {
-        let fix = "choose a folder that you may write to with --data DIR";
+        let fix = "choose a folder that you may write to with --data-dir DIR";
         return Ok(vec![finding(
             "data folder",
             PreflightOutcome::Failed,

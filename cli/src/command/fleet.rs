@@ -68,7 +68,8 @@ enum FleetCommand {
     /// Let a fleet manage an existing Azure scale set, after showing a plan
     Adopt(adopt::AdoptArgs),
     /// Remove the farm's tags from an adopted scale set and leave it running
-    Release(adopt::ScaleSetArgs),
+    #[command(alias = "release")]
+    Disown(adopt::ScaleSetArgs),
 }
 
 /// Runs an `oast fleet` subcommand.
@@ -77,7 +78,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(async {
         match &args.command {
             FleetCommand::Adopt(args) => adopt::adopt(args, output).await,
-            FleetCommand::Release(args) => adopt::release(args, output).await,
+            FleetCommand::Disown(args) => adopt::release(args, output).await,
             FleetCommand::Restart(args) => restart::restart(connect, output, args).await,
             FleetCommand::Run(args) => commands::run(connect, output, args).await,
             FleetCommand::Commands(args) => commands::list(connect, output, args).await,

@@ -132,7 +132,7 @@ enum ImageCommand {
         #[arg(long, value_enum, default_value_t = export::ExportFormat::Raw)]
         format: export::ExportFormat,
         /// Output file
-        #[arg(short, long, visible_alias = "file", value_name = "FILE", value_parser = export::file_argument())]
+        #[arg(short = 'f', long = "file", short_alias = 'o', alias = "output", value_name = "FILE", value_parser = export::file_argument())]
         output: PathBuf,
         /// Overwrite an existing file
         #[arg(long)]

@@ -58,8 +58,8 @@ struct TemplateArgs {
     #[arg(long = "var-file", value_name = "FILE")]
     value_files: Vec<String>,
     /// Base to use instead of the template's source, such as debian-12
-    #[arg(long, value_name = "RELEASE")]
-    from: Option<String>,
+    #[arg(long, alias = "from", value_name = "BASE")]
+    base: Option<String>,
     /// Include only builds with this name
     #[arg(long, value_name = "GLOB", value_delimiter = ',')]
     only: Vec<String>,
@@ -166,7 +166,7 @@ impl TemplateArgs {
             },
             only: self.only.clone(),
             except: self.except.clone(),
-            base: self.from.as_deref().map(release).transpose()?,
+            base: self.base.as_deref().map(release).transpose()?,
             ..TemplateRequest::default()
         };
         Ok((files, request))
@@ -183,7 +183,7 @@ fn release(name: &str) -> anyhow::Result<BaseImage> {
         });
     let found = known.find(|base| base.to_string() == name);
     found.with_context(|| {
-        format!("--from {name}: there are debian-12, debian-13, ubuntu-22.04 and ubuntu-24.04")
+        format!("unknown base `{name}`: use debian-12, debian-13, ubuntu-22.04 or ubuntu-24.04")
     })
 }
 
@@ -226,7 +226,7 @@ mod tests {
             template,
             variables: Vec::new(),
             value_files: vec![values.display().to_string()],
-            from: None,
+            base: None,
             only: Vec::new(),
             except: Vec::new(),
         };

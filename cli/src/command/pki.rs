@@ -67,10 +67,10 @@ pub enum IssueCommand {
         #[arg(long, value_name = "DIR", default_value = "/etc/oast/member")]
         at: PathBuf,
         /// Lifetime of the first certificate; the member renews it automatically [default: 30d]
-        #[arg(long, visible_alias = "ttl", value_name = "TIME")]
+        #[arg(long = "ttl", alias = "life", value_name = "TIME")]
         life: Option<TimeSpan>,
         /// Lifetime of the member's issuing certificate [default: 730d]
-        #[arg(long, visible_alias = "issuer-ttl", value_name = "TIME")]
+        #[arg(long = "issuer-ttl", alias = "issuer-life", value_name = "TIME")]
         issuer_life: Option<TimeSpan>,
         /// URL of the farm's container, for this and later members [default: as for the last member]
         #[arg(long, value_name = "URL", value_parser = container_url, conflicts_with = "replace")]

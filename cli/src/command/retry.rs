@@ -18,8 +18,8 @@ pub struct Args {
     #[arg(value_name = "RUN")]
     id: String,
     /// Step to restart from, by title or number from `oast run show` [default: the point of failure]
-    #[arg(long, value_name = "STEP", default_value = "")]
-    from: String,
+    #[arg(long, alias = "from", value_name = "STEP", default_value = "")]
+    step: String,
     /// Print the new run's id and do not wait for it
     #[arg(long)]
     detach: bool,
@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         let request = v1::RetryRunRequest {
             request_id: random::request_id(),
             run: run_id(&args.id)?,
-            from_step: args.from.clone(),
+            from_step: args.step.clone(),
         };
         let run = client
             .call(|member| {

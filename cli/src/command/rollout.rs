@@ -56,7 +56,8 @@ enum RolloutCommand {
     /// Continue without the hook that failed or whose outcome is unknown
     SkipHook(control::ControlArgs),
     /// Skip the remaining soak time of the current batch
-    Promote(control::PromoteRolloutArgs),
+    #[command(alias = "promote")]
+    SkipSoak(control::PromoteRolloutArgs),
     /// Approve a rollout
     Approve(control::ControlArgs),
     /// Resume a paused rollout, or roll out a rolled-back version again
@@ -68,12 +69,12 @@ enum RolloutCommand {
     /// Roll out to scale sets managed by your own Terraform: create, show and apply a plan
     Terraform(terraform::TerraformArgs),
     /// List the rollouts of a fleet, newest first
-    #[command(visible_alias = "history")]
+    #[command(alias = "history")]
     List {
         /// Fleet name
         fleet: String,
         /// Only rollouts in this phase, such as rolled_back; may be repeated
-        #[arg(long = "phase", value_name = "PHASE")]
+        #[arg(long = "phase", alias = "status", value_name = "PHASE")]
         phases: Vec<String>,
         /// Only rollouts started since: 2h (ago) or 2026-11-23T06:00:00Z
         #[arg(long, value_name = "TIME", value_parser = time)]
@@ -180,7 +181,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::SkipHook(word) => {
                 control::send_control(connect, output, "skip_hook", word).await
             }
-            RolloutCommand::Promote(args) => control::promote(connect, output, args).await,
+            RolloutCommand::SkipSoak(args) => control::promote(connect, output, args).await,
             RolloutCommand::Approve(word) => {
                 control::send_control(connect, output, "approve", word).await
             }

@@ -68,7 +68,7 @@ struct SubmitArgs {
     #[arg(short, long, value_name = "FILE")]
     file: Option<String>,
     /// Set an input; may be repeated
-    #[arg(long = "var", visible_alias = "input", value_name = "NAME=VALUE", value_parser = variable)]
+    #[arg(long = "var", alias = "input", value_name = "NAME=VALUE", value_parser = variable)]
     vars: Vec<(String, String)>,
     /// Run the latest known commit of a registered repository instead of local files
     #[arg(long, value_name = "NAME", conflicts_with = "dir")]
@@ -147,7 +147,7 @@ pub struct RunListArgs {
     #[arg(long, value_name = "ID", default_value = "")]
     commit: String,
     /// Only runs in this phase, such as failed; may be repeated
-    #[arg(long = "phase", value_name = "PHASE")]
+    #[arg(long = "phase", alias = "status", value_name = "PHASE")]
     phases: Vec<String>,
     /// Only runs started since: 2h (ago) or 2026-11-23T06:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]

@@ -26,8 +26,15 @@ pub struct WatchArgs {
     #[arg(long)]
     all: bool,
     /// Resume after this position from an earlier watch or list [default: now]
-    #[arg(long, value_name = "SEQ", requires = "all", default_value_t = 0)]
-    from: u64,
+    #[arg(
+        long,
+        alias = "from",
+        value_name = "SEQ",
+        requires = "all",
+        default_value_t = 0,
+        hide_default_value = true
+    )]
+    after: u64,
     /// Only these kinds: run, rollout, fleet; may be repeated
     #[arg(long = "kind", value_name = "KIND", requires = "all")]
     kinds: Vec<String>,
@@ -82,7 +89,7 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
                 ..v1::WatchFilter::default()
             };
             let limit = args.timeout.map(TimeSpan::duration);
-            return changes::follow(&client, filter, args.from, args.output, limit).await;
+            return changes::follow(&client, filter, args.after, args.output, limit).await;
         }
         let id = match &args.id {
             Some(id) => id.clone(),

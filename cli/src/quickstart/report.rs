@@ -261,7 +261,7 @@ pub fn next_steps(layout: &QuickstartLayout, context: &LocalContext) -> String {
     format!(
         "\nOpen\n  http://{member}/          runs, logs, instances\n  http://{}/          the fleet through its load balancer\n\
          \nTry, in another terminal\n{choose}  oast run list\n  oast fleet show {FLEET}\n  oast rollout status {FLEET}\n  \
-         oast logs $(oast run list -o name | head -n 1)\n  oast image export web --format vhd -o web.vhd\n  \
+         oast logs $(oast run list -o name | head -n 1)\n  oast image export web --format vhd -f web.vhd\n  \
          cd YOUR-REPOSITORY && oast init\n  \
          git -C {} push http://you:TOKEN@{member}/git/web.git\n\
          where TOKEN is in {}, and `oast` is {}.",

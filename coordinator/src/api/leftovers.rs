@@ -47,7 +47,7 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
     let azure = fleet.spec.azure.as_ref();
     if azure.is_some_and(|azure| azure.adopt) {
         left.push(
-            "Its adopted scale sets stay and keep running: `oast fleet release` removes Oast's tags."
+            "Its adopted scale sets stay and keep running: `oast fleet disown` removes Oast's tags."
                 .to_owned(),
         );
         left.extend(fleet.good.iter().map(|good| {

@@ -539,7 +539,7 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
     let open = (is_open && view.teams().len() > 1).then(|| {
         let (name, team) = (&wanted.name, &wanted.team);
         format!(
-            "The machines of fleet {name} work for all teams, and the operators of team {team} choose their image. To limit them: oast operator worker reserve {name} --for-team {team}"
+            "The machines of fleet {name} work for all teams, and the operators of team {team} choose their image. To limit them: oast operator worker reserve {name} {team}"
         )
     });
     let after = wanted

@@ -1,4 +1,4 @@
-//! `oast fleet adopt` and `oast fleet release`: show a plan, ask for confirmation, and apply
+//! `oast fleet adopt` and `oast fleet disown`: show a plan, ask for confirmation, and apply
 //! exactly that plan.
 
 use std::fmt::Write as _;
@@ -23,9 +23,9 @@ pub struct ScaleSetArgs {
     /// The worker configuration whose Azure identity is used
     #[arg(long, value_name = "WORKER.TOML")]
     azure: PathBuf,
-    /// Only show the plan
-    #[arg(long, conflicts_with = "yes")]
-    plan: bool,
+    /// Only show what would change
+    #[arg(long, alias = "plan", conflicts_with = "yes")]
+    dry_run: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -125,7 +125,7 @@ async fn apply(
     if !plan.blockers.is_empty() {
         return Ok(ProcessExit::Failed);
     }
-    if args.plan || plan.changes.is_empty() {
+    if args.dry_run || plan.changes.is_empty() {
         return Ok(ProcessExit::Ok);
     }
     if !confirm("Change these tags?", args.yes)? {

@@ -401,7 +401,7 @@ fn failure(file: &Path, err: io::Error) -> anyhow::Error {
             file.display()
         );
         return CliError::failed(message)
-            .hint("free some space, or write elsewhere with -o")
+            .hint("free some space, or write elsewhere with --file")
             .into();
     }
     anyhow::Error::new(err).context(format!("write {}", file.display()))

@@ -34,12 +34,12 @@ pub struct ShareImageArgs {
 /// Arguments of `oast image unshare`.
 #[derive(Debug, clap::Args)]
 pub struct UnshareImageArgs {
-    /// The image; without --from or --all, every grant ends
+    /// The image; without --with or --all, every grant is removed
     #[arg(value_name = "IMAGE")]
     image: String,
     /// Remove only these teams, separated by commas
-    #[arg(long, value_name = "TEAM", value_delimiter = ',')]
-    from: Vec<String>,
+    #[arg(long, alias = "from", value_name = "TEAM", value_delimiter = ',')]
+    with: Vec<String>,
     /// Undo `share --all`; teams that were added by name stay
     #[arg(long)]
     all: bool,
@@ -86,7 +86,7 @@ pub async fn unshare(args: &UnshareImageArgs) -> anyhow::Result<ProcessExit> {
     let request = v1::ShareImageRequest {
         request_id: random::request_id(),
         image: args.image.clone(),
-        teams: args.from.clone(),
+        teams: args.with.clone(),
         all: args.all,
         withdraw: true,
     };

@@ -46,11 +46,14 @@ pub enum WorkerAdminCommand {
     Reserve {
         /// Worker name, or the name of a worker fleet for all its machines
         name: String,
-        /// Team to reserve it for; may be repeated
-        #[arg(long, value_name = "TEAM", required_unless_present = "everybody")]
+        /// Teams to reserve it for
+        #[arg(value_name = "TEAM", required_unless_present_any = ["everybody", "for_team"])]
+        teams: Vec<String>,
+        /// The earlier way to name a team
+        #[arg(long, value_name = "TEAM", hide = true)]
         for_team: Vec<String>,
         /// Make the worker available to all teams again
-        #[arg(long = "all-teams", alias = "everybody", conflicts_with = "for_team")]
+        #[arg(long = "all-teams", alias = "everybody", conflicts_with_all = ["teams", "for_team"])]
         everybody: bool,
     },
 }
@@ -76,8 +79,14 @@ pub async fn run(
             return drain(&client, name, Some(reason)).await;
         }
         WorkerAdminCommand::Undrain { name } => return drain(&client, name, None).await,
-        WorkerAdminCommand::Reserve { name, for_team, .. } => {
-            return reserve(&client, name, for_team).await;
+        WorkerAdminCommand::Reserve {
+            name,
+            teams,
+            for_team,
+            ..
+        } => {
+            let teams = [teams.as_slice(), for_team.as_slice()].concat();
+            return reserve(&client, name, &teams).await;
         }
     };
     let request = v1::RemoveWorkerRequest {

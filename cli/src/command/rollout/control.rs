@@ -79,7 +79,7 @@ pub struct ControlArgs {
     reason: String,
 }
 
-/// Arguments of `oast rollout promote`.
+/// Arguments of `oast rollout skip-soak`.
 #[derive(Debug, clap::Args)]
 pub struct PromoteRolloutArgs {
     #[command(flatten)]

@@ -30,8 +30,8 @@ pub struct TerraformArgs {
     #[arg(long, value_name = "TIME", default_value = "10m")]
     lock_timeout: TimeSpan,
     /// Only show what would change
-    #[arg(long)]
-    plan: bool,
+    #[arg(long, alias = "plan")]
+    dry_run: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -87,7 +87,7 @@ pub async fn run(
         false => table(["ACTION", "RESOURCE"], rows),
     };
     output.one(&version.version, &changes, || text)?;
-    if changes.is_empty() || args.plan {
+    if changes.is_empty() || args.dry_run {
         return Ok(ProcessExit::Ok);
     }
     let question = format!("Apply exactly this for {}?", version.version);

@@ -248,7 +248,7 @@ impl FleetProvider for FleetRouter {
             {
                 return Err(permanent(
                     &spec.name,
-                    "it is adopted: set `azure.adopt: true` in the fleet, or run `oast fleet release`",
+                    "it is adopted: set `azure.adopt: true` in the fleet, or run `oast fleet disown`",
                 ));
             }
             return self.home().ensure_set(operation_id, spec).await;
@@ -284,7 +284,7 @@ impl FleetProvider for FleetRouter {
         match self.adopted(set).await? {
             Some(_) => Err(permanent(
                 set,
-                "the farm does not delete adopted sets: run `oast fleet release`",
+                "the farm does not delete adopted sets: run `oast fleet disown`",
             )),
             None => self.home().delete_set(operation_id, set).await,
         }

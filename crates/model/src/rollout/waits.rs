@@ -176,7 +176,7 @@ impl RolloutWait {
             }
             RolloutWait::Frozen(_) => format!("oast rollout unfreeze {fleet}"),
             RolloutWait::Approval { .. } => format!("oast rollout approve {fleet}"),
-            RolloutWait::Soak(_) => format!("oast rollout promote {fleet}"),
+            RolloutWait::Soak(_) => format!("oast rollout skip-soak {fleet}"),
             RolloutWait::Window(_)
             | RolloutWait::Gate(_)
             | RolloutWait::Provider(_)
