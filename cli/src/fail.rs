@@ -197,7 +197,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "`oast worker list` shows the connected workers"
         }
         (Code::NotFound, _) if message.contains("no rollout ") => {
-            "`oast rollout list FLEET` shows the rollouts of a fleet"
+            "`oast rollout list` shows the rollouts"
         }
         (Code::NotFound, _) if message.contains("no team member ") => {
             "`oast team members TEAM` lists them; `oast team revoke-tokens` also works for a former member"

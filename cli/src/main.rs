@@ -4,6 +4,7 @@
 //! [`oast_daemon::exit`]; [`fail`] turns every error into one.
 
 mod accounts;
+mod browser;
 mod checkout;
 mod client;
 mod command;

@@ -12,6 +12,7 @@ use oast_proto::v1;
 use serde::Serialize;
 use tonic::Code;
 
+use crate::browser::id_in_url;
 use crate::client::{FarmClient, cause};
 use crate::context::ConnectArgs;
 use crate::json;
@@ -59,9 +60,10 @@ pub async fn list(
         instance: args.instance.clone().unwrap_or_default(),
         ..v1::ListEvidenceRequest::default()
     };
-    match args.of.parse::<RolloutId>() {
-        Ok(_) => request.rollout.clone_from(&args.of),
-        Err(_) => request.fleet.clone_from(&args.of),
+    let name = id_in_url(&args.of, "rollouts");
+    match name.parse::<RolloutId>() {
+        Ok(_) => name.clone_into(&mut request.rollout),
+        Err(_) => name.clone_into(&mut request.fleet),
     }
     let found = connect
         .client()?

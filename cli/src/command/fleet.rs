@@ -17,6 +17,7 @@ use oast_proto::{release, v1};
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::{block_on, evidence};
+use crate::browser::show_page;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::json;
@@ -36,7 +37,11 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum FleetCommand {
     /// List fleets
-    List,
+    List {
+        /// Open the page in a browser
+        #[arg(long)]
+        web: bool,
+    },
     /// Show a fleet with a line for each instance
     Show {
         /// Fleet name
@@ -44,6 +49,9 @@ enum FleetCommand {
         /// Refresh the output on every change
         #[arg(short, long)]
         watch: bool,
+        /// Open the page in a browser
+        #[arg(long, conflicts_with_all = ["watch"])]
+        web: bool,
     },
     /// Print or follow the logs of the instances
     Logs(logs::FleetLogsArgs),
@@ -89,12 +97,22 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             FleetCommand::Top(args) => top::top(connect, output, args).await,
             FleetCommand::Delivery(args) => delivery::run(connect, output, args).await,
             FleetCommand::Evidence(args) => evidence::list(connect, output, args).await,
-            FleetCommand::List => list(connect, output).await,
+            FleetCommand::List { web: false } => list(connect, output).await,
+            FleetCommand::List { web: true } => show_page(connect, output, "/fleets"),
+            FleetCommand::Show {
+                fleet, web: true, ..
+            } => {
+                let fleet = get(&connect.client()?, fleet).await?;
+                show_page(connect, output, &format!("/fleets/{}", fleet.name))
+            }
             FleetCommand::Show {
                 fleet,
                 watch: false,
+                ..
             } => show(connect, output, fleet).await,
-            FleetCommand::Show { fleet, watch: true } => watch(connect, output, fleet).await,
+            FleetCommand::Show {
+                fleet, watch: true, ..
+            } => watch(connect, output, fleet).await,
         }
     })
 }

@@ -7,6 +7,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::block_on;
+use crate::browser::show_page;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -47,6 +48,9 @@ enum ImageCommand {
         /// List all versions, not only the newest
         #[arg(long)]
         all: bool,
+        /// Open the page in a browser
+        #[arg(long, conflicts_with_all = ["name", "all"])]
+        web: bool,
         #[command(flatten)]
         connect: ConnectArgs,
         #[command(flatten)]
@@ -60,6 +64,9 @@ enum ImageCommand {
         /// Also list the installed packages
         #[arg(long)]
         packages: bool,
+        /// Open the page in a browser
+        #[arg(long)]
+        web: bool,
         #[command(flatten)]
         connect: ConnectArgs,
         #[command(flatten)]
@@ -152,14 +159,36 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(async {
         match &args.command {
             ImageCommand::List {
+                web: true,
+                connect,
+                output,
+                ..
+            } => show_page(connect, *output, "/images"),
+            ImageCommand::Show {
+                web: true,
+                version,
+                connect,
+                output,
+                ..
+            } => {
+                let version = get(&connect.client()?, version).await?.version;
+                show_page(
+                    connect,
+                    *output,
+                    &format!("/images/{}", version.replace(':', "/")),
+                )
+            }
+            ImageCommand::List {
                 name,
                 all,
+                web: false,
                 connect,
                 output,
             } => list(connect, *output, name, *all).await,
             ImageCommand::Show {
                 version,
                 packages,
+                web: false,
                 connect,
                 output,
             } => show(connect, *output, version, *packages).await,

@@ -132,7 +132,7 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
 /// allow.
 async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedIn> {
     let mut was_refused = false;
-    if args.device_code || !(args.wants_browser() || browser::opener().is_some()) {
+    if args.device_code || !(args.wants_browser() || crate::browser::browser_program().is_some()) {
         match device::begin(client).await {
             Ok(begun) => return device::finish(client, &begun).await,
             // The provider has no device codes, or does not allow them for the farm.

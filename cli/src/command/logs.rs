@@ -10,7 +10,6 @@ use oast_proto::v1;
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::progress::{task_label, text};
-use super::watch::run_id;
 use super::{block_on, run};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
@@ -21,7 +20,7 @@ use crate::output::{OutputArgs, OutputFormat, note};
 /// Print the log of a run
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Run id, such as r-42 [default: the newest run]
+    /// Run ID, commit or URL [default: the newest run]
     #[arg(value_name = "RUN")]
     id: Option<String>,
     /// Stream the log until the run ends
@@ -47,17 +46,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(print(args))
 }
 
-async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
+/// Prints the log, in a runtime that already exists.
+pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
     if args.output.format == OutputFormat::Name {
         return Err(CliError::usage("a log has no names")
             .hint("-o text or -o jsonl")
             .into());
     }
     let client = args.connect.client()?;
-    let id = match &args.id {
-        Some(id) => run_id(id)?,
-        None => run::newest(&client, &args.connect).await?,
-    };
+    let id = run::find_run(&client, &args.connect, args.id.as_deref()).await?;
     let run = run::get(&client, &id).await?;
     let step = args.step.as_deref();
     let step = step

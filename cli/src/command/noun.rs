@@ -105,7 +105,7 @@ pub fn show(args: &ShowArgs) -> anyhow::Result<ProcessExit> {
             return all(args.noun, connect, output, run::PAGE).await;
         };
         match args.noun {
-            ListNoun::Runs => run::show(connect, output, name).await,
+            ListNoun::Runs => run::show(connect, output, Some(name)).await,
             ListNoun::Pipelines => pipeline::list(connect, output, Some(name)).await,
             ListNoun::Images => image::show(connect, output, name, false).await,
             ListNoun::Fleets => fleet::show(connect, output, name).await,

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use oast_proto::v1;
 
 use super::evidence;
-use crate::output::{coloured, count, note, phase, plain, short, span, took};
+use crate::output::{coloured, count, note, output_lines, phase, plain, short, span, took};
 
 /// Tracks what has been printed so far.
 #[derive(Debug, Default)]
@@ -50,9 +50,6 @@ impl ProgressPrinter {
         }
         for task in &run.tasks {
             self.task(task);
-        }
-        if run.ended {
-            self.end_of_run(run);
         }
     }
 
@@ -118,30 +115,6 @@ impl ProgressPrinter {
                 "  {}: {name}: {}",
                 phase(&task.phase),
                 plain(&task.reason)
-            ));
-        }
-    }
-
-    fn end_of_run(&mut self, run: &v1::Run) {
-        if !self.changed(&run.id, &run.phase) {
-            return;
-        }
-        let version = if run.version.is_empty() {
-            String::new()
-        } else {
-            format!(": {}", run.version)
-        };
-        let reason = if run.reason.is_empty() {
-            String::new()
-        } else {
-            format!(": {}", plain(&run.reason))
-        };
-        let took = took(run.started_at_ms, run.ended_at_ms);
-        note(format!("{} in {took}{version}{reason}", phase(&run.phase)));
-        for detail in &run.details {
-            note(format!(
-                "  {}",
-                crate::output::output_lines(detail).replace('\n', "\n  ")
             ));
         }
     }
@@ -276,6 +249,23 @@ impl ProgressPrinter {
             .insert(of.to_owned(), phase.to_owned())
             .as_deref()
             != Some(phase)
+    }
+}
+
+/// Prints a finished run's details, after its result if no summary in text follows.
+pub fn print_end_of_run(run: &v1::Run, with_result: bool) {
+    if with_result {
+        let took = took(run.started_at_ms, run.ended_at_ms);
+        let mut line = format!("{} in {took}", phase(&run.phase));
+        for part in [&run.version, &run.reason] {
+            if !part.is_empty() {
+                let _ = write!(line, ": {}", plain(part));
+            }
+        }
+        note(line);
+    }
+    for detail in &run.details {
+        note(format!("  {}", output_lines(detail).replace('\n', "\n  ")));
     }
 }
 

@@ -6,6 +6,7 @@ use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
 use super::block_on;
+use super::run::print_run_url;
 use super::watch::{follow_run, run_id};
 use crate::context::ConnectArgs;
 use crate::json;
@@ -34,27 +35,31 @@ pub struct Args {
 
 /// Runs `oast retry`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    block_on(async {
-        let client = args.connect.client()?;
-        let request = v1::RetryRunRequest {
-            request_id: random::request_id(),
-            run: run_id(&args.id)?,
-            from_step: args.step.clone(),
-        };
-        let run = client
-            .call(|member| {
-                let request = request.clone();
-                async move { member.runs().retry_run(request).await }
-            })
-            .await?;
-        let id = run.id.clone();
-        if args.detach {
-            args.output
-                .one(&id, &json::Run::from(run), || format!("{id}\n"))?;
-            return Ok(ProcessExit::Ok);
-        }
-        note(format!("Run {} goes on as {id}.", request.run));
-        let limit = args.timeout.map(TimeSpan::duration);
-        follow_run(&client, &id, args.output, limit, true).await
-    })
+    block_on(retry_run(args))
+}
+
+/// Starts the new run and follows it.
+pub async fn retry_run(args: &Args) -> anyhow::Result<ProcessExit> {
+    let client = args.connect.client()?;
+    let request = v1::RetryRunRequest {
+        request_id: random::request_id(),
+        run: run_id(&args.id)?,
+        from_step: args.step.clone(),
+    };
+    let run = client
+        .call(|member| {
+            let request = request.clone();
+            async move { member.runs().retry_run(request).await }
+        })
+        .await?;
+    let id = run.id.clone();
+    if args.detach {
+        args.output
+            .one(&id, &json::Run::from(run), || format!("{id}\n"))?;
+        return Ok(ProcessExit::Ok);
+    }
+    note(format!("Run {} goes on as {id}.", request.run));
+    print_run_url(&args.connect, args.output, &id);
+    let limit = args.timeout.map(TimeSpan::duration);
+    follow_run(&client, &id, args.output, limit, true).await
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod control;
 mod grid;
+mod mistakes;
 mod terraform;
 
 use std::fmt::Write as _;
@@ -20,6 +21,7 @@ use super::image::diff::{self, DiffArgs};
 use super::progress::{ProgressPrinter, describe_hook, gate};
 use super::run::time;
 use super::watch::follow_rollout;
+use crate::browser::{id_in_url, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -68,11 +70,11 @@ enum RolloutCommand {
     Unfreeze(control::UnfreezeArgs),
     /// Roll out to scale sets managed by your own Terraform: create, show and apply a plan
     Terraform(terraform::TerraformArgs),
-    /// List the rollouts of a fleet, newest first
+    /// List rollouts, newest first
     #[command(alias = "history")]
     List {
-        /// Fleet name
-        fleet: String,
+        /// Only rollouts of this fleet
+        fleet: Option<String>,
         /// Only rollouts in this phase, such as rolled_back; may be repeated
         #[arg(long = "phase", alias = "status", value_name = "PHASE")]
         phases: Vec<String>,
@@ -82,6 +84,9 @@ enum RolloutCommand {
         /// Maximum number of rollouts
         #[arg(long, value_name = "N", default_value_t = PAGE)]
         limit: u32,
+        /// Open the page in a browser
+        #[arg(long, conflicts_with_all = ["fleet", "phases", "since", "limit"])]
+        web: bool,
     },
     /// Show a rollout's batches and gate results
     #[command(visible_alias = "show")]
@@ -95,6 +100,9 @@ enum RolloutCommand {
         /// Wait for at most this long, such as 10m
         #[arg(long, value_name = "TIME", requires = "wait")]
         timeout: Option<TimeSpan>,
+        /// Open the page in a browser
+        #[arg(long, conflicts_with_all = ["wait"])]
+        web: bool,
     },
     /// Show what a rollout changes in the image: packages, files, sizes
     Diff {
@@ -156,14 +164,24 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
+            RolloutCommand::List { web: true, .. } => show_page(connect, output, "/rollouts"),
+            RolloutCommand::Status { of, web: true, .. } => {
+                let client = connect.client()?;
+                let rollout = get(&client, &resolve(&client, of, false).await?).await?;
+                show_page(connect, output, &format!("/rollouts/{}", rollout.id))
+            }
             RolloutCommand::List {
                 fleet,
                 phases,
                 since,
                 limit,
+                web: false,
             } => {
+                // A fleet's name already selects its team.
+                let team = connect.explicit_team().filter(|_| fleet.is_none());
                 let request = v1::ListRolloutsRequest {
-                    fleet: fleet.clone(),
+                    team: team.unwrap_or_default(),
+                    fleet: fleet.clone().unwrap_or_default(),
                     phases: phases.clone(),
                     since_ms: since.unwrap_or(0),
                     ..v1::ListRolloutsRequest::default()
@@ -244,10 +262,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 
 /// Resolves an argument to a rollout id: the given id, or a fleet's active or last rollout.
 async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<String> {
+    let of = id_in_url(of, "rollouts");
     if of.parse::<RolloutId>().is_ok() {
         return Ok(of.to_owned());
     }
-    let fleet = get_fleet(client, of).await?;
+    let fleet = match get_fleet(client, of).await {
+        Ok(fleet) => fleet,
+        Err(status) => return Err(mistakes::explain_missing_fleet(client, of, status).await),
+    };
     let found = if fleet.active_rollout.is_empty() && !active {
         fleet.last_rollout
     } else {
@@ -441,6 +463,7 @@ async fn rollback(
     let (name, yes) = (args.fleet.as_str(), args.yes);
     let client = connect.client()?;
     let fleet = get_fleet(&client, name).await?;
+    mistakes::check_version(&client, name, args.to.as_deref().unwrap_or_default()).await?;
     let version = match &args.to {
         Some(version) => version.clone(),
         None if fleet.good.is_empty() && !fleet.active_rollout.is_empty() => {

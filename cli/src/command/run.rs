@@ -21,7 +21,8 @@ use oast_proto::v1;
 use super::evidence::{self, WithEvidence};
 use super::resource::{self, KindArgument};
 use super::watch::{follow_run, run_id, watch_run};
-use super::{block_on, progress};
+use super::{block_on, logs, progress, retry};
+use crate::browser::show_page;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
@@ -31,9 +32,11 @@ use crate::output::{
     state, table, took,
 };
 pub use listing::list;
+pub use lookup::{find_run, is_commit_id};
 
 mod inputs;
 mod listing;
+mod lookup;
 mod reference;
 mod tree;
 mod upload;
@@ -95,13 +98,18 @@ enum RunCommand {
     List(Box<RunListArgs>),
     /// Show a run: its tasks, steps and attempts
     Show {
-        /// Run id, such as r-42
+        /// Run ID, commit or URL [default: the newest run]
         #[arg(value_name = "RUN")]
-        id: String,
+        id: Option<String>,
+        /// Open the page in a browser
+        #[arg(long)]
+        web: bool,
     },
+    /// Print the log of a run
+    Logs(logs::Args),
     /// Follow a run until it ends
     Watch {
-        /// Run id, such as r-42 [default: the newest run]
+        /// Run ID, commit or URL [default: the newest run]
         #[arg(value_name = "RUN")]
         id: Option<String>,
         /// Exit with 1 if the run fails
@@ -111,12 +119,8 @@ enum RunCommand {
         #[arg(long, value_name = "TIME")]
         timeout: Option<TimeSpan>,
     },
-    /// Let the run of a pull request from a fork start; each commit needs this
-    Permit {
-        /// Run id, such as r-42
-        #[arg(value_name = "RUN")]
-        id: String,
-    },
+    /// Retry a finished run, reusing its completed steps
+    Retry(retry::Args),
     /// Cancel a run
     Cancel {
         /// Run id, such as r-42
@@ -125,6 +129,12 @@ enum RunCommand {
         /// Reason to record
         #[arg(long, default_value = "")]
         reason: String,
+    },
+    /// Let the run of a pull request from a fork start; each commit needs this
+    Permit {
+        /// Run id, such as r-42
+        #[arg(value_name = "RUN")]
+        id: String,
     },
 }
 
@@ -158,6 +168,9 @@ pub struct RunListArgs {
     /// Maximum number of runs
     #[arg(long, value_name = "N", default_value_t = PAGE)]
     limit: u32,
+    /// Open the page in a browser
+    #[arg(long, conflicts_with_all = ["open", "pipeline", "repository", "branch", "commit", "phases", "since", "until", "limit"])]
+    web: bool,
 }
 
 impl RunListArgs {
@@ -173,6 +186,7 @@ impl RunListArgs {
             since: None,
             until: None,
             limit,
+            web: false,
         }
     }
 }
@@ -195,18 +209,24 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     block_on(async {
         match &args.command {
             None => start(&args.start, connect, output).await,
-            Some(RunCommand::List(wanted)) => list(connect, output, wanted).await,
-            Some(RunCommand::Show { id }) => show(connect, output, id).await,
+            Some(RunCommand::List(filters)) if filters.web => show_page(connect, output, "/runs"),
+            Some(RunCommand::List(filters)) => list(connect, output, filters).await,
+            Some(RunCommand::Show { id, web: false }) => show(connect, output, id.as_deref()).await,
+            Some(RunCommand::Show { id, web: true }) => {
+                let client = connect.client()?;
+                let id = find_run(&client, connect, id.as_deref()).await?;
+                let run = get(&client, &id).await?;
+                show_page(connect, output, &format!("/runs/{}", run.id))
+            }
+            Some(RunCommand::Logs(args)) => logs::print(args).await,
+            Some(RunCommand::Retry(args)) => retry::retry_run(args).await,
             Some(RunCommand::Watch {
                 id,
                 exit_status,
                 timeout,
             }) => {
                 let client = connect.client()?;
-                let id = match id {
-                    Some(id) => run_id(id)?,
-                    None => newest(&client, connect).await?,
-                };
+                let id = find_run(&client, connect, id.as_deref()).await?;
                 let limit = timeout.map(TimeSpan::duration);
                 let exit = watch_run(&client, &id, output, limit).await?;
                 Ok(if exit == ProcessExit::Failed && !exit_status {
@@ -271,8 +291,34 @@ async fn start(
         }
         return Ok(ProcessExit::Ok);
     }
+    print_run_url(connect, output, &run.id);
     let limit: Option<Duration> = start.timeout.map(TimeSpan::duration);
     follow_run(&client, &run.id, output, limit, true).await
+}
+
+/// Prints the address of a run's page.
+pub fn print_run_url(connect: &ConnectArgs, output: OutputArgs, id: &str) {
+    if let Some(url) = connect.first_url().filter(|_| output.is_text()) {
+        note(format!("{url}/runs/{}", plain(id)));
+    }
+}
+
+/// The commands that a user most likely needs after a run has ended.
+pub fn next_steps(run: &v1::Run) -> Option<String> {
+    let id = &run.id;
+    match (
+        run.phase.as_str(),
+        run.rollouts.last(),
+        run.version.as_str(),
+    ) {
+        ("succeeded", Some(_), _) => Some("oast status".to_owned()),
+        ("succeeded", None, "") => None,
+        ("succeeded", None, version) => Some(format!("oast image show {version}")),
+        ("failed" | "errored", Some(rollout), _) => Some(format!("oast rollout status {rollout}")),
+        ("failed", None, _) => Some(format!("oast logs {id}")),
+        ("errored", None, "") => Some(format!("oast retry {id}")),
+        _ => None,
+    }
 }
 
 /// The run's parent span, from the `TRACEPARENT` variable of a traced build.
@@ -417,10 +463,10 @@ fn first_line(text: &str) -> String {
 pub async fn show(
     connect: &ConnectArgs,
     output: OutputArgs,
-    id: &str,
+    argument: Option<&str>,
 ) -> anyhow::Result<ProcessExit> {
-    let id = run_id(id)?;
     let client = connect.client()?;
+    let id = find_run(&client, connect, argument).await?;
     let run = get(&client, &id).await?;
     let found = match run.phase.as_str() {
         "succeeded" => Vec::new(),
@@ -440,32 +486,6 @@ pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Run, tonic::Status
             async move { member.runs().get_run(v1::GetRunRequest { run }).await }
         })
         .await
-}
-
-/// Finds the newest visible run and prints which one it is.
-pub async fn newest(client: &FarmClient, connect: &ConnectArgs) -> anyhow::Result<String> {
-    let request = v1::ListRunsRequest {
-        team: connect.explicit_team().unwrap_or_default(),
-        page_size: 1,
-        ..v1::ListRunsRequest::default()
-    };
-    let page = client
-        .call(|member| {
-            let request = request.clone();
-            async move { member.runs().list_runs(request).await }
-        })
-        .await?;
-    match page.runs.into_iter().next() {
-        Some(run) => {
-            note(format!("The newest run is {}.", run.id));
-            Ok(run.id)
-        }
-        None => Err(
-            CliError::new(ProcessExit::NotFound, "there are no runs yet")
-                .hint("`oast run` starts one")
-                .into(),
-        ),
-    }
 }
 
 /// Cancels a run.

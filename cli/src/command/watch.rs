@@ -8,18 +8,19 @@ use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
-use super::progress::ProgressPrinter;
+use super::progress::{ProgressPrinter, print_end_of_run};
 use super::{block_on, changes, rollout, run};
+use crate::browser::id_in_url;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
-use crate::output::{OutputArgs, note};
+use crate::output::{OutputArgs, note, plain};
 
 /// Follow a run or a rollout until it ends
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// A run (r-42) or a rollout (ro-42) [default: the newest run]
+    /// A run (r-42), rollout (ro-42), commit or URL [default: the newest run]
     #[arg(conflicts_with = "all")]
     id: Option<String>,
     /// Follow every change of runs, rollouts and fleets until Ctrl-C
@@ -91,9 +92,9 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
             let limit = args.timeout.map(TimeSpan::duration);
             return changes::follow(&client, filter, args.after, args.output, limit).await;
         }
-        let id = match &args.id {
-            Some(id) => id.clone(),
-            None => run::newest(&client, &args.connect).await?,
+        let id = match args.id.as_deref() {
+            Some(id) if !run::is_commit_id(id) => id.to_owned(),
+            commit => run::find_run(&client, &args.connect, commit).await?,
         };
         let timeout = args.timeout.map(TimeSpan::duration);
         let exit = match WatchId::read(&id)? {
@@ -135,21 +136,23 @@ pub enum WatchId {
 impl WatchId {
     /// Parses an id by its prefix. A bare number is a run.
     pub fn read(text: &str) -> anyhow::Result<WatchId> {
-        if text.parse::<oast_model::ids::RolloutId>().is_ok() {
-            return Ok(WatchId::Rollout(text.to_owned()));
+        let id = id_in_url(text, "rollouts");
+        if id.parse::<oast_model::ids::RolloutId>().is_ok() {
+            return Ok(WatchId::Rollout(id.to_owned()));
         }
         run_id(text).map(WatchId::Run).map_err(|_| {
             CliError::usage(format!(
                 "`{text}` is neither a run (r-42) nor a rollout (ro-42)"
             ))
-            .hint("`oast run list` shows the runs, `oast rollout list FLEET` the rollouts")
+            .hint("`oast run list` shows the runs, and `oast rollout list` shows the rollouts")
             .into()
         })
     }
 }
 
-/// Parses a run id; `42` means `r-42`.
+/// Parses a run ID or the URL of its page; `42` means `r-42`.
 pub fn run_id(text: &str) -> anyhow::Result<String> {
+    let text = id_in_url(text, "runs");
     let id = if text.starts_with(|c: char| c.is_ascii_digit()) {
         format!("r-{text}")
     } else {
@@ -238,12 +241,15 @@ pub async fn follow_run(
         bail!("the farm ended the watch of run {id} before the run ended");
     };
     let exit = run::exit_of(&run);
+    let next_steps = run::next_steps(&run).filter(|_| output.is_text());
     if !each {
+        // This waits until now, because log lines can arrive after the run has ended.
+        print_end_of_run(&run, !output.is_text());
         let text = run::summary(&run);
         output.one(id, &json::Run::from(run), || text)?;
     }
-    if !logs && output.is_text() {
-        note(format!("Its log: oast logs {id}"));
+    if let Some(command) = next_steps {
+        note(format!("\nNext: {}", plain(&command)));
     }
     Ok(exit)
 }

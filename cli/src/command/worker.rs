@@ -13,6 +13,7 @@ use oast_proto::v1;
 use oast_worker::address::MemberAddress;
 use zeroize::Zeroizing;
 
+use crate::browser::show_page;
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{ColumnRules, OutputArgs, ago, or_dash, span, table_with};
@@ -121,6 +122,9 @@ pub enum WorkerCommand {
     Join(join::Args),
     /// List the workers that are connected
     List {
+        /// Open the page in a browser
+        #[arg(long)]
+        web: bool,
         /// Connection flags.
         #[command(flatten)]
         connect: ConnectArgs,
@@ -135,7 +139,14 @@ pub fn run(command: &WorkerCommand) -> anyhow::Result<ProcessExit> {
     super::block_on(async {
         match command {
             WorkerCommand::Join(args) => join::run(args).await,
-            WorkerCommand::List { connect, output } => list(connect, *output).await,
+            WorkerCommand::List {
+                web: true,
+                connect,
+                output,
+            } => show_page(connect, *output, "/workers"),
+            WorkerCommand::List {
+                connect, output, ..
+            } => list(connect, *output).await,
         }
     })
 }

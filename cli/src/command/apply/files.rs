@@ -54,6 +54,11 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
                 is_valid = false;
                 continue;
             }
+            if is_pipeline_or_policy(&file, &text) {
+                let message = format!("{file} is a pipeline or policy, not a resource file");
+                let hint = "`oast run` or `git push` runs a pipeline; `oast apply` takes fleets, repositories and teams, usually from farm.yaml";
+                return Err(CliError::failed(message).hint(hint).into());
+            }
             let found = resource::parse(&file, &text);
             crate::validate::print_problems(&file, &text, found.problems)?;
             is_valid &= found.value.is_some();
@@ -178,6 +183,14 @@ mod tests {
     fn names(path: &Path) -> Result<Option<Vec<String>>, String> {
         let found = read(&[path.to_owned()], true).map_err(|error| format!("{error:#}"))?;
         Ok(found.map(|all| all.iter().map(|one| one.name().to_owned()).collect()))
+    }
+
+    #[test]
+    fn a_pipeline_that_is_named_as_a_file_is_reported_as_a_pipeline() {
+        let pipeline = b"apiVersion: oast/v1\nname: web\nbake: { from: debian-12 }\n";
+        let directory = directory(&[("oast.yaml", pipeline.to_vec())]);
+        let error = names(&directory.path().join("oast.yaml")).unwrap_err();
+        assert!(error.contains("is a pipeline"), "{error}");
     }
 
     #[test]

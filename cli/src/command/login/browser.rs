@@ -1,29 +1,21 @@
 //! A user's sign-in through a browser that returns to this process.
 
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use oast_daemon::clock::{SystemClock, timeout};
-use oast_daemon::config::process_env;
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::secret::Secret;
 use oast_identity::loopback::{challenge_of, random_value};
 use oast_proto::v1;
 
 use super::loopback::{LoopbackListener, respond};
+use crate::browser::open_url;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::note;
 use crate::sanitize::plain;
-
-/// The program that opens a URL, if this session has one.
-pub(super) fn opener() -> Option<String> {
-    let variable = |name: &str| process_env(name).filter(|value| !value.is_empty());
-    let display = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY"));
-    variable("BROWSER").or_else(|| display.map(|_| "xdg-open".to_owned()))
-}
 
 /// A sign-in that the farm has begun.
 #[derive(Debug)]
@@ -69,7 +61,7 @@ impl BrowserLogin {
     /// Opens the page and waits for the user.
     pub(super) async fn finish(self, client: &FarmClient) -> anyhow::Result<v1::SignedIn> {
         note(format!("Sign in at {}", plain(&self.begun.page)));
-        if !open(&self.begun.page) {
+        if !open_url(&self.begun.page) {
             let port = self.listener.port;
             note(format!(
                 "If your browser is on another machine, forward the port first: ssh -L {port}:127.0.0.1:{port} THIS-HOST"
@@ -113,23 +105,4 @@ impl BrowserLogin {
         });
         Ok(finished.await?)
     }
-}
-
-/// Starts the browser, which may outlive this process. Returns whether it started.
-fn open(page: &str) -> bool {
-    // An opener would also take a file or an option.
-    let is_web = page.starts_with("https://") || page.starts_with("http://");
-    let Some(program) = opener().filter(|_| is_web) else {
-        return false;
-    };
-    let started = Command::new(&program)
-        .arg(page)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    if let Err(err) = &started {
-        note(format!("warning: cannot start `{program}`: {err}"));
-    }
-    started.is_ok()
 }

@@ -4,6 +4,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_proto::v1;
 
+use super::mistakes::check_version;
 use super::{get, resolve};
 use crate::client::FarmClient;
 use crate::command::fleet::get as get_fleet;
@@ -33,8 +34,7 @@ impl OverrideArgs {
 pub struct PlanArgs {
     /// Fleet name
     fleet: String,
-    /// Target version: web (the newest), web:3 or web@channel [default: the previous stable
-    /// version]
+    /// Target version: web (the newest), web:3 or web@channel [default: plan a rollback]
     #[arg(value_name = "VERSION", default_value = "")]
     version: String,
     /// Exit with 2 if the plan has changes
@@ -168,18 +168,26 @@ pub async fn plan(
     args: &PlanArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
+    check_version(&client, &args.fleet, &args.version).await?;
     let request = plan_request(&args.fleet, &args.version, &args.policy);
     let plan = request_plan(&client, request).await?;
     let (id, to, problem) = (plan.id.clone(), plan.to.clone(), plan.problem.clone());
     let exit = exit_of_plan(args.detailed_exitcode, &plan);
     let text = plan.text.clone();
-    let is_settings_only = plan.from == plan.to && plan.from_revision != plan.to_revision;
+    if args.version.is_empty() && output.is_text() {
+        note(format!(
+            "Without a version, this plans a rollback. To plan a deployment: oast rollout plan {} VERSION\n",
+            args.fleet
+        ));
+    }
     output.one(&id, &json::RolloutPlan::from(plan), || text)?;
     if output.is_text() {
         match problem.as_str() {
-            // `oast rollout start` would bring the declared settings instead.
-            "" if args.version.is_empty() && is_settings_only => {
-                note(format!("\nStart it: oast rollout rollback {}", args.fleet));
+            "" if args.version.is_empty() => {
+                note(format!(
+                    "\nTo roll back: oast rollout rollback {}",
+                    args.fleet
+                ));
             }
             "" => note(format!(
                 "\nStart exactly this: oast rollout start {} {to} --plan {id}{}",
@@ -211,6 +219,7 @@ pub async fn start(
     args: &StartArgs,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
+    check_version(&client, &args.fleet, &args.version).await?;
     if args.plan.is_empty() && !args.yes {
         let request = v1::PlanRolloutRequest {
             again: args.again,

@@ -13,6 +13,32 @@ fn variables_have_a_name_and_no_secret() {
 }
 
 #[test]
+fn the_next_step_depends_on_how_far_the_run_came() {
+    for (phase, version, rollouts, expected) in [
+        ("succeeded", "web:2", &["ro-9"][..], Some("oast status")),
+        ("succeeded", "web:2", &[], Some("oast image show web:2")),
+        (
+            "failed",
+            "web:2",
+            &["ro-9"],
+            Some("oast rollout status ro-9"),
+        ),
+        ("failed", "", &[], Some("oast logs r-7")),
+        ("errored", "", &[], Some("oast retry r-7")),
+        ("cancelled", "", &[], None),
+    ] {
+        let run = v1::Run {
+            id: "r-7".into(),
+            phase: phase.into(),
+            version: version.into(),
+            rollouts: rollouts.iter().map(|id| (*id).to_owned()).collect(),
+            ..Default::default()
+        };
+        assert_eq!(next_steps(&run).as_deref(), expected);
+    }
+}
+
+#[test]
 fn only_a_run_that_did_what_it_should_ends_with_0() {
     let exit = |phase: &str| {
         exit_of(&v1::Run {
