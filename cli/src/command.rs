@@ -39,6 +39,7 @@ pub mod run;
 pub mod search;
 pub mod secret;
 pub mod ship;
+pub mod status;
 mod step;
 pub mod team;
 pub mod watch;

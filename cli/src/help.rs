@@ -10,6 +10,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Build images",
         &[
+            "status",
             "repository",
             "run",
             "watch",

@@ -47,6 +47,7 @@ Oast bakes machine images from Git and rolls them out.
   oast quickstart              run a demo farm on this machine
   oast init                    create an oast.yaml in your repository
   oast run                     bake, test and roll out your files
+  oast status                  show where your commit is deployed
   oast watch                   follow the newest run
   oast fleet show FLEET        show what each instance runs
   oast rollout rollback FLEET  roll back to the last good version
@@ -72,6 +73,7 @@ struct Cli {
 enum TopCommand {
     /// Try everything on this machine: push, bake, roll out, survive failures
     Quickstart(quickstart::QuickstartArgs),
+    Status(command::status::Args),
     Init(init::Args),
     Validate(validate::Args),
     Run(command::run::Args),
@@ -187,6 +189,7 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
                 ProcessExit::Failed
             }
         }),
+        TopCommand::Status(args) => command::status::run(&args),
         TopCommand::Init(args) => init::run(&args),
         TopCommand::Validate(args) => validate::run(&args),
         TopCommand::Run(args) => command::run::run(&args),

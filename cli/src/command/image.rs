@@ -426,7 +426,7 @@ pub async fn show(
 }
 
 /// A version without its packages, which the farm can provide even if its store is unavailable.
-async fn get(client: &FarmClient, version: &str) -> Result<v1::ImageVersion, tonic::Status> {
+pub async fn get(client: &FarmClient, version: &str) -> Result<v1::ImageVersion, tonic::Status> {
     fetch(client, version, true).await
 }
 

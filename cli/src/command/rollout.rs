@@ -374,7 +374,8 @@ pub async fn show(
     Ok(ProcessExit::Ok)
 }
 
-async fn get(client: &FarmClient, id: &str) -> Result<v1::Rollout, tonic::Status> {
+/// Fetches a rollout.
+pub async fn get(client: &FarmClient, id: &str) -> Result<v1::Rollout, tonic::Status> {
     client
         .call(|member| {
             let rollout = id.to_owned();

@@ -31,7 +31,7 @@ use crate::output::{
     OutputArgs, ago, count, facts, note, now_ms, or_dash, output_lines, phase, plain, short, span,
     state, table, took,
 };
-pub use listing::list;
+pub use listing::{list, run_note};
 pub use lookup::{find_run, is_commit_id};
 
 mod inputs;

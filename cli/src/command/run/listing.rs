@@ -113,7 +113,7 @@ fn run_table(runs: &[json::Run]) -> String {
 }
 
 /// What a run is waiting for, or why it did not succeed.
-fn run_note(run: &json::Run) -> &str {
+pub fn run_note(run: &json::Run) -> &str {
     match (run.waiting.as_str(), run.phase.as_str()) {
         ("", "succeeded") => "",
         ("", _) => &run.reason,

@@ -1,0 +1,218 @@
+//! `oast status`: a commit's runs, where it is deployed, and what is waiting for the user.
+//!
+//! The farm knows the commit of each version. The local repository knows how that commit relates to
+//! the user's, so this also works for a commit that was never pushed or never had a run of its own.
+
+mod deployments;
+mod git;
+mod waiting;
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use oast_daemon::exit::ProcessExit;
+use oast_proto::v1;
+use serde::Serialize;
+
+use self::deployments::FleetDeployment;
+use self::git::LocalCommit;
+use self::waiting::PendingAction;
+use super::block_on;
+use super::run::run_note;
+use crate::browser::show_page;
+use crate::client::FarmClient;
+use crate::context::ConnectArgs;
+use crate::fail::CliError;
+use crate::json;
+use crate::output::{ColumnRules, OutputArgs, ago, facts, or_dash, plain, short, table_with};
+
+/// Maximum number of a commit's runs that are shown.
+const RUNS_MAX: u32 = 10;
+
+/// Show this commit's runs, its fleets and what needs you
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Outside a Git repository, it shows all fleets.")]
+pub struct Args {
+    /// Commit, branch or tag of the local repository [default: HEAD]
+    commit: Option<String>,
+    /// Open the home page in a browser
+    #[arg(long, conflicts_with = "commit")]
+    web: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// The result of `oast status`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StatusReport {
+    /// Absent outside a repository.
+    commit: Option<LocalCommit>,
+    runs: Vec<json::Run>,
+    deployments: Vec<FleetDeployment>,
+    waiting: Vec<PendingAction>,
+}
+
+/// Runs `oast status`.
+pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
+    if args.web {
+        return show_page(&args.connect, args.output, "/");
+    }
+    let directory = Path::new(".");
+    let commit = git::read_commit(directory, args.commit.as_deref());
+    if let (Some(revision), None) = (&args.commit, &commit) {
+        let message = format!("there is no commit `{}` in this directory", plain(revision));
+        let hint = "run this in a clone of the repository, after `git fetch`";
+        return Err(CliError::new(ProcessExit::NotFound, message)
+            .hint(hint)
+            .into());
+    }
+    block_on(async {
+        let client = args.connect.client()?;
+        let team = args.connect.explicit_team().unwrap_or_default();
+        let runs = match &commit {
+            Some(commit) => list_commit_runs(&client, &team, &commit.id).await?,
+            None => Vec::new(),
+        };
+        let fleets = client
+            .call(|member| {
+                let request = v1::ListFleetsRequest { team: team.clone() };
+                async move { member.fleets().list_fleets(request).await }
+            })
+            .await?
+            .fleets;
+        let versions = deployments::fetch_versions(&client, &fleets).await?;
+        let report = StatusReport {
+            deployments: match &commit {
+                Some(commit) => deployments::related_to(&fleets, &versions, &runs, |other| {
+                    git::measure_distance(directory, &commit.id, other)
+                }),
+                None => deployments::of_all_fleets(&fleets, &versions),
+            },
+            waiting: waiting::find_pending_actions(&client, &team, &fleets).await?,
+            runs: runs.into_iter().map(json::Run::from).collect(),
+            commit: commit.clone(),
+        };
+        let name = commit.as_ref().map_or("", |commit| commit.id.as_str());
+        args.output.one(name, &report, || render_report(&report))?;
+        Ok(ProcessExit::Ok)
+    })
+}
+
+async fn list_commit_runs(
+    client: &FarmClient,
+    team: &str,
+    commit: &str,
+) -> Result<Vec<v1::Run>, tonic::Status> {
+    let page = client.call(|member| {
+        let request = v1::ListRunsRequest {
+            team: team.to_owned(),
+            commit: commit.to_owned(),
+            page_size: RUNS_MAX,
+            ..v1::ListRunsRequest::default()
+        };
+        async move { member.runs().list_runs(request).await }
+    });
+    Ok(page.await?.runs)
+}
+
+fn render_report(report: &StatusReport) -> String {
+    let mut sections = Vec::new();
+    if let Some(commit) = &report.commit {
+        sections.push(render_commit(commit));
+        sections.push(match report.runs.as_slice() {
+            [] => "This commit has no run. Push it, or start one with `oast run`.\n".to_owned(),
+            runs => render_runs(runs),
+        });
+    }
+    sections.push(match (report.deployments.as_slice(), &report.commit) {
+        ([], Some(_)) => "No fleet runs a commit of this repository.\n".to_owned(),
+        ([], None) => "There are no fleets. Create one with `oast apply -f FILE`.\n".to_owned(),
+        (all, commit) => deployments::render_deployments(all, commit.is_some()),
+    });
+    let mut waiting = match report.waiting.is_empty() {
+        true => "Nothing is waiting for you.\n".to_owned(),
+        false => "Waiting for you:\n".to_owned(),
+    };
+    for action in &report.waiting {
+        let (reason, command) = (plain(&action.reason), plain(&action.command));
+        // Writing to a String cannot fail.
+        let _ = writeln!(waiting, "  {reason}\n    {command}");
+    }
+    sections.push(waiting);
+    sections.join("\n")
+}
+
+fn render_commit(commit: &LocalCommit) -> String {
+    let changes = match commit.dirty {
+        true => "uncommitted changes",
+        false => "",
+    };
+    facts(&[
+        (
+            "Commit",
+            format!("{} {}", short(&commit.id), commit.subject),
+        ),
+        ("Branch", commit.branch.clone()),
+        ("Local", changes.to_owned()),
+    ])
+}
+
+fn render_runs(runs: &[json::Run]) -> String {
+    let rules = ColumnRules {
+        optional: &["VERSION"],
+        truncated: &[],
+    };
+    let rows = runs.iter().map(|run| {
+        [
+            run.id.clone(),
+            json::state(run.status.as_ref(), &run.phase),
+            or_dash(&run.pipeline),
+            or_dash(&run.version),
+            ago(run.started_at_ms),
+            run_note(run).to_owned(),
+        ]
+    });
+    let headings = ["RUN", "STATUS", "PIPELINE", "VERSION", "STARTED", "NOTE"];
+    table_with(rules, headings, rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_without_a_run_says_how_to_start_one_and_what_is_waiting() {
+        let report = StatusReport {
+            commit: Some(LocalCommit {
+                id: "0965269b1c0000".into(),
+                subject: "Fix the \u{1b}[2Jcart".into(),
+                branch: "main".into(),
+                dirty: true,
+            }),
+            runs: Vec::new(),
+            deployments: Vec::new(),
+            waiting: vec![PendingAction {
+                id: "ro-7".into(),
+                reason: "web:2 on web-prod: waits for approval".into(),
+                command: "oast rollout approve web-prod".into(),
+            }],
+        };
+        let expected = "\
+Commit  0965269b1c Fix the cart
+Branch  main
+Local   uncommitted changes
+
+This commit has no run. Push it, or start one with `oast run`.
+
+No fleet runs a commit of this repository.
+
+Waiting for you:
+  web:2 on web-prod: waits for approval
+    oast rollout approve web-prod
+";
+        assert_eq!(render_report(&report), expected);
+    }
+}

@@ -1,0 +1,252 @@
+//! The versions that fleets run, and whether they contain the user's commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, stream};
+use oast_proto::v1;
+use serde::Serialize;
+use tonic::{Code, Status};
+
+use super::git::CommitDistance;
+use crate::client::FarmClient;
+use crate::command::image;
+use crate::output::{count, or_dash, short, state, table};
+
+/// Maximum number of versions that are requested at the same time.
+const CONCURRENT_REQUESTS: usize = 16;
+
+/// Image versions by their names.
+type VersionsByName = BTreeMap<String, v1::ImageVersion>;
+
+/// One version on one fleet.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FleetDeployment {
+    fleet: String,
+    status: String,
+    /// Empty if the fleet has no version.
+    version: String,
+    /// The number of instances that run it. Absent if the fleet is not observed.
+    instances: Option<u32>,
+    total: u32,
+    commit: String,
+    /// Whether it was built from local files, which may differ from `commit`.
+    is_upload: bool,
+    /// Absent if the local repository does not have `commit`.
+    distance: Option<CommitDistance>,
+}
+
+/// The versions on a fleet's instances with their counts, or else its stable version.
+fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
+    let mut counts = BTreeMap::new();
+    for instance in fleet.instances.iter().filter(|it| !it.version.is_empty()) {
+        let count = counts.entry(instance.version.as_str()).or_insert(None);
+        *count = Some(count.unwrap_or(0) + 1);
+    }
+    if counts.is_empty() {
+        counts.insert(fleet.good.as_str(), fleet.observed.then_some(0));
+    }
+    counts
+}
+
+/// Fetches the versions that the fleets run, except those that are deleted or hidden from the user.
+pub async fn fetch_versions(
+    client: &FarmClient,
+    fleets: &[v1::Fleet],
+) -> Result<VersionsByName, Status> {
+    let names = fleets
+        .iter()
+        .flat_map(|it| running_versions(it).into_keys());
+    let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+    let responses: Vec<_> = stream::iter(names)
+        .map(|name| async move { (name, image::get(client, name).await) })
+        .buffer_unordered(CONCURRENT_REQUESTS)
+        .collect()
+        .await;
+    let mut versions = VersionsByName::new();
+    for (name, response) in responses {
+        match response {
+            Ok(version) => _ = versions.insert(name.to_owned(), version),
+            Err(status) if !means_no_version(&status) => return Err(status),
+            // An adopted scale set can also run an image that is not a version at all.
+            Err(_) => {}
+        }
+    }
+    Ok(versions)
+}
+
+fn means_no_version(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::NotFound | Code::PermissionDenied | Code::InvalidArgument
+    )
+}
+
+fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment> {
+    let deployments = running_versions(fleet)
+        .into_iter()
+        .map(|(name, instances)| {
+            let version = versions.get(name);
+            FleetDeployment {
+                fleet: fleet.name.clone(),
+                status: state(fleet.status.as_ref(), "").to_owned(),
+                version: name.to_owned(),
+                instances,
+                total: fleet.total,
+                commit: version.map(|it| it.commit.clone()).unwrap_or_default(),
+                is_upload: version.is_some_and(|it| it.source == "upload"),
+                distance: None,
+            }
+        });
+    deployments.collect()
+}
+
+/// What every fleet runs.
+pub fn of_all_fleets(fleets: &[v1::Fleet], versions: &VersionsByName) -> Vec<FleetDeployment> {
+    fleets
+        .iter()
+        .flat_map(|it| of_fleet(it, versions))
+        .collect()
+}
+
+/// The fleets of a commit's `runs` in rollout order, then the others that run a commit which
+/// `measure` finds in the repository.
+pub fn related_to(
+    fleets: &[v1::Fleet],
+    versions: &VersionsByName,
+    runs: &[v1::Run],
+    measure: impl Fn(&str) -> Option<CommitDistance>,
+) -> Vec<FleetDeployment> {
+    let planned = runs.iter().flat_map(|run| &run.fleets);
+    let planned: Vec<&str> = planned.map(|it| it.fleet.as_str()).collect();
+    let position = |fleet: &str| planned.iter().position(|name| *name == fleet);
+    let mut distances = BTreeMap::new();
+    let mut related = Vec::new();
+    for fleet in fleets {
+        let mut deployments = of_fleet(fleet, versions);
+        for deployment in &mut deployments {
+            let entry = distances.entry(deployment.commit.clone());
+            deployment.distance = *entry.or_insert_with_key(|commit| measure(commit));
+        }
+        if position(&fleet.name).is_some() || deployments.iter().any(|it| it.distance.is_some()) {
+            related.extend(deployments);
+        }
+    }
+    related.sort_by_key(|deployment| position(&deployment.fleet).unwrap_or(usize::MAX));
+    related
+}
+
+/// Answers whether the user's commit is part of a deployment.
+fn describe_relation(deployment: &FleetDeployment) -> String {
+    let commits = |number: u32| count(number as usize, "commit");
+    let Some(CommitDistance { behind, ahead }) = deployment.distance else {
+        return match (deployment.version.as_str(), deployment.commit.as_str()) {
+            ("", _) => "no",
+            (_, "") => "unknown",
+            _ => "unknown: run `git fetch`",
+        }
+        .to_owned();
+    };
+    let relation = match (behind, ahead) {
+        (0, 0) => "yes".to_owned(),
+        (0, _) => format!("yes, {} ahead", commits(ahead)),
+        (_, 0) => format!("no, {} behind", commits(behind)),
+        _ => format!("no, {behind} behind and {ahead} ahead"),
+    };
+    match deployment.is_upload {
+        true => format!("{relation} (built from local files)"),
+        false => relation,
+    }
+}
+
+/// Renders the deployments, and with `has_commit` how each relates to the user's commit.
+pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> String {
+    let rows = deployments.iter().map(|deployment| {
+        let instances = deployment.instances.map(|count| count.to_string());
+        [
+            deployment.fleet.clone(),
+            or_dash(&deployment.status.replace('_', " ")),
+            or_dash(&deployment.version),
+            format!(
+                "{}/{}",
+                instances.as_deref().unwrap_or("?"),
+                deployment.total
+            ),
+            match has_commit {
+                true => describe_relation(deployment),
+                false => or_dash(short(&deployment.commit)),
+            },
+        ]
+    });
+    let last = if has_commit {
+        "HAS THIS COMMIT"
+    } else {
+        "COMMIT"
+    };
+    let headings = ["FLEET", "STATUS", "VERSION", "INSTANCES", last];
+    table(headings, rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fleet(name: &str, good: &str, running: &[&str]) -> v1::Fleet {
+        let instances = running.iter().map(|version| v1::Instance {
+            version: (*version).to_owned(),
+            ..v1::Instance::default()
+        });
+        v1::Fleet {
+            name: name.into(),
+            good: good.into(),
+            total: 3,
+            observed: !running.is_empty(),
+            instances: instances.collect(),
+            ..v1::Fleet::default()
+        }
+    }
+
+    #[test]
+    fn the_fleets_of_a_repository_are_listed_in_rollout_order_with_their_distance() {
+        let fleets = [
+            fleet("blog", "blog:1", &["blog:1"]),
+            fleet("edge", "web:3", &[]),
+            fleet("new", "", &[]),
+            fleet("prod", "web:1", &["web:2", "web:1", "web:1"]),
+            fleet("staging", "web:4", &["web:4"]),
+        ];
+        let versions = ["blog:1", "web:1", "web:2", "web:3", "web:4"].map(|name| {
+            let version = v1::ImageVersion {
+                commit: format!("of {name}"),
+                ..v1::ImageVersion::default()
+            };
+            (name.to_owned(), version)
+        });
+        let planned = ["staging", "prod", "new"].map(|name| v1::RunFleet {
+            fleet: name.into(),
+            ..v1::RunFleet::default()
+        });
+        let run = v1::Run {
+            fleets: planned.into(),
+            ..v1::Run::default()
+        };
+        let deployments = related_to(&fleets, &versions.into(), &[run], |commit| {
+            let (behind, ahead) = match commit {
+                "of web:1" => (2, 0),
+                "of web:2" => (0, 0),
+                "of web:3" => (0, 1),
+                _ => return None,
+            };
+            Some(CommitDistance { behind, ahead })
+        });
+        let expected = "\
+FLEET    STATUS  VERSION  INSTANCES  HAS THIS COMMIT
+staging  -       web:4    1/3        unknown: run `git fetch`
+prod     -       web:1    2/3        no, 2 commits behind
+prod     -       web:2    1/3        yes
+new      -       -        ?/3        no
+edge     -       web:3    ?/3        yes, 1 commit ahead
+";
+        assert_eq!(render_deployments(&deployments, true), expected);
+    }
+}

@@ -1,0 +1,155 @@
+//! Finds the rollouts and runs that cannot continue until the user acts.
+
+use oast_proto::v1;
+use serde::Serialize;
+use tonic::Status;
+
+use crate::client::FarmClient;
+use crate::command::rollout;
+
+/// Maximum number of active runs that are searched, newest first.
+const ACTIVE_RUNS_MAX: u32 = 500;
+
+/// Something that the user can unblock.
+#[derive(Debug, Serialize)]
+pub struct PendingAction {
+    /// The ID of the rollout or run.
+    pub id: String,
+    pub reason: String,
+    pub command: String,
+}
+
+/// Finds the actions on `fleets` and on the runs of `team`, or of all teams if it is empty.
+pub async fn find_pending_actions(
+    client: &FarmClient,
+    team: &str,
+    fleets: &[v1::Fleet],
+) -> Result<Vec<PendingAction>, Status> {
+    let mut actions = Vec::new();
+    for fleet in fleets.iter().filter(|fleet| needs_user(fleet)) {
+        // Only this call tells whether the user is allowed to act.
+        let rollout = rollout::get(client, &fleet.active_rollout).await?;
+        actions.extend(rollout_action(&rollout));
+    }
+    let active = client.call(|member| {
+        let request = v1::ListRunsRequest {
+            team: team.to_owned(),
+            open: true,
+            page_size: ACTIVE_RUNS_MAX,
+            ..v1::ListRunsRequest::default()
+        };
+        async move { member.runs().list_runs(request).await }
+    });
+    let runs = active.await?.runs;
+    let identity =
+        client.call(|member| async move { member.operator().who_am_i(v1::WhoAmIRequest {}).await });
+    let grants = identity.await?.grants;
+    actions.extend(runs.iter().filter_map(|run| fork_action(run, &grants)));
+    Ok(actions)
+}
+
+/// A soak or a freeze can also be ended with a command, but neither is a request to do so.
+fn needs_user(fleet: &v1::Fleet) -> bool {
+    let kind = fleet.waiting.as_ref().map(|waiting| waiting.kind.as_str());
+    !fleet.active_rollout.is_empty() && kind.is_some_and(|kind| !matches!(kind, "soak" | "frozen"))
+}
+
+fn rollout_action(rollout: &v1::Rollout) -> Option<PendingAction> {
+    let waiting = rollout.waiting.as_ref()?;
+    let can_act = !waiting.way.is_empty() && waiting.refusal.is_empty();
+    can_act.then(|| PendingAction {
+        id: rollout.id.clone(),
+        reason: format!(
+            "{} on {}: {}",
+            rollout.new_release(),
+            rollout.fleet,
+            waiting.text
+        ),
+        command: waiting.way.clone(),
+    })
+}
+
+fn fork_action(run: &v1::Run, grants: &[v1::Grant]) -> Option<PendingAction> {
+    let pull = run
+        .pull_request
+        .as_ref()
+        .filter(|it| it.awaits_permission)?;
+    let can_permit = grants
+        .iter()
+        .any(|grant| grant.role != "viewer" && (grant.team.is_empty() || grant.team == run.team));
+    can_permit.then(|| PendingAction {
+        id: run.id.clone(),
+        reason: format!(
+            "pull request #{} from a fork needs permission to run",
+            pull.number
+        ),
+        command: format!("oast run permit {}", run.id),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wait_for(kind: &str, way: &str, refusal: &str) -> v1::Waiting {
+        v1::Waiting {
+            kind: kind.into(),
+            way: way.into(),
+            refusal: refusal.into(),
+            ..v1::Waiting::default()
+        }
+    }
+
+    #[test]
+    fn a_rollout_is_listed_only_if_it_needs_a_command_that_the_user_may_run() {
+        for (waiting, is_listed) in [
+            (wait_for("approval", "oast rollout approve web", ""), true),
+            (
+                wait_for("approval", "oast rollout approve web", "you are the author"),
+                false,
+            ),
+            (wait_for("soak", "oast rollout skip-soak web", ""), false),
+            (wait_for("window", "", ""), false),
+        ] {
+            let fleet = v1::Fleet {
+                active_rollout: "ro-7".into(),
+                waiting: Some(waiting.clone()),
+                ..v1::Fleet::default()
+            };
+            let rollout = v1::Rollout {
+                waiting: Some(waiting),
+                ..v1::Rollout::default()
+            };
+            let action = rollout_action(&rollout).filter(|_| needs_user(&fleet));
+            assert_eq!(action.is_some(), is_listed, "{:?}", rollout.waiting);
+        }
+    }
+
+    #[test]
+    fn a_run_from_a_fork_is_listed_for_the_operators_of_its_team() {
+        let run = v1::Run {
+            team: "shop".into(),
+            pull_request: Some(v1::RunPullRequest {
+                awaits_permission: true,
+                ..v1::RunPullRequest::default()
+            }),
+            ..v1::Run::default()
+        };
+        for (role, team, is_listed) in [
+            ("operator", "shop", true),
+            ("admin", "", true),
+            ("viewer", "shop", false),
+            ("admin", "pay", false),
+        ] {
+            let grant = v1::Grant {
+                role: role.into(),
+                team: team.into(),
+            };
+            assert_eq!(
+                fork_action(&run, &[grant]).is_some(),
+                is_listed,
+                "{role} {team}"
+            );
+        }
+    }
+}
