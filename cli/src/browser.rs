@@ -56,6 +56,13 @@ pub fn show_page(
     Ok(ProcessExit::Ok)
 }
 
+/// Appends the parameters that have a value to a page's path.
+pub fn path_with_query(path: &str, parameters: &[(&str, &String)]) -> String {
+    let mut query = url::form_urlencoded::Serializer::new(String::new());
+    query.extend_pairs(parameters.iter().filter(|(_, value)| !value.is_empty()));
+    format!("{path}?{}", query.finish())
+}
+
 /// The ID in the URL of a page below `/{section}/`. Any other text is returned unchanged.
 pub fn id_in_url<'a>(text: &'a str, section: &str) -> &'a str {
     let Some((_, address)) = text.split_once("://") else {
@@ -71,6 +78,13 @@ pub fn id_in_url<'a>(text: &'a str, section: &str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_query_is_encoded_and_omits_empty_values() {
+        let (release, empty) = ("web:3+2".to_owned(), String::new());
+        let path = path_with_query("/compare", &[("from", &release), ("fleet", &empty)]);
+        assert_eq!(path, "/compare?from=web%3A3%2B2");
+    }
 
     #[test]
     fn only_the_url_of_a_page_in_that_section_has_an_id() {

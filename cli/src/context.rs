@@ -33,23 +33,26 @@ pub use job_session::remember_job;
 /// Timeout for probing another farm on this machine.
 const PATIENCE: Duration = Duration::from_millis(300);
 
+/// The heading of the connection flags in the help.
+const CONNECTION_HEADING: &str = "Connection options";
+
 /// Flags of every command that talks to a farm.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ConnectArgs {
     /// Context to use instead of the current one [env: OAST_CONTEXT].
-    #[arg(long, global = true, value_name = "NAME")]
+    #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "NAME")]
     context: Option<String>,
     /// Comma-separated member addresses, host:port [env: OAST_ADDR].
-    #[arg(long, global = true, value_name = "ADDRS", value_delimiter = ',')]
+    #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "ADDRS", value_delimiter = ',')]
     addr: Vec<String>,
     /// The farm's CA certificate (PEM) [env: OAST_CA].
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "FILE")]
     ca: Option<PathBuf>,
     /// Team to act for [env: OAST_TEAM].
-    #[arg(long, global = true, value_name = "TEAM")]
+    #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "TEAM")]
     team: Option<String>,
     /// Allow stale reads from a lagging member, optionally with a maximum lag
-    #[arg(long, global = true, value_name = "MAX_AGE", num_args = 0..=1, require_equals = true,
+    #[arg(long, global = true, help_heading = CONNECTION_HEADING, value_name = "MAX_AGE", num_args = 0..=1, require_equals = true,
         default_missing_value = "any", value_parser = stale)]
     stale: Option<StaleArgs>,
 }

@@ -1,50 +1,42 @@
-//! `oast --help`: groups the commands by purpose, most common first.
+//! `oast --help`: groups the commands by purpose, daily commands first.
+
+mod examples;
+mod suggestion;
 
 use std::fmt::Write as _;
 
 use clap::Command;
 
+pub use suggestion::explain_unknown_command;
+
 /// Every visible command, under its heading.
-const GROUPS: [(&str, &[&str]); 6] = [
-    ("Start", &["quickstart", "init", "validate", "doctor"]),
+const GROUPS: [(&str, &[&str]); 7] = [
     (
-        "Build images",
+        "Daily work",
         &[
-            "status",
+            "status", "run", "watch", "logs", "rollout", "fleet", "image", "search", "compare",
+        ],
+    ),
+    (
+        "Get started",
+        &["quickstart", "init", "validate", "login", "doctor"],
+    ),
+    ("Builds", &["pipeline", "retry", "cancel", "bake", "packer"]),
+    (
+        "Resources",
+        &[
+            "apply",
+            "resource",
             "repository",
-            "run",
-            "watch",
-            "logs",
-            "cancel",
-            "retry",
-            "pipeline",
-            "bake",
-            "image",
-            "packer",
-        ],
-    ),
-    (
-        "Deploy them",
-        &[
-            "fleet", "rollout", "compare", "apply", "resource", "secret", "notify",
-        ],
-    ),
-    (
-        "Browse and sign in",
-        &[
-            "search", "list", "show", "login", "logout", "whoami", "context", "audit",
-        ],
-    ),
-    (
-        "Run a farm",
-        &[
+            "secret",
+            "notify",
             "team",
-            "operator",
-            "coordinator",
-            "worker",
-            "local-cloud",
-            "ship",
         ],
+    ),
+    ("Access", &["whoami", "context", "logout", "audit"]),
+    (
+        "Farm operations",
+        &["operator", "coordinator", "worker", "local-cloud", "ship"],
     ),
     (
         "Reference",
@@ -59,29 +51,54 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
 ];
 
+/// Completes the help of all commands, for the terminal and for man pages.
+pub fn with_details(root: Command) -> Command {
+    examples::add_examples(hide_empty_defaults(root))
+}
+
+/// Removes `[default: ""]` from the help.
+fn hide_empty_defaults(command: Command) -> Command {
+    command
+        .mut_args(|arg| match arg.get_default_values() {
+            [only] if only.is_empty() => arg.hide_default_value(true),
+            _ => arg,
+        })
+        .mut_subcommands(hide_empty_defaults)
+}
+
+/// The visible commands below `parent` at any depth, each with its full name.
+fn visible_commands<'a>(parent: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
+    let mut commands = Vec::new();
+    for command in parent.get_subcommands().filter(|it| !it.is_hide_set()) {
+        let path = format!("{path} {}", command.get_name());
+        let nested = visible_commands(command, &path);
+        commands.push((path, command));
+        commands.extend(nested);
+    }
+    commands
+}
+
 /// Adds the grouped command list to the help.
 pub fn grouped(command: Command) -> Command {
     let head = *command.get_styles().get_header();
-    let name = *command.get_styles().get_literal();
+    let literal = *command.get_styles().get_literal();
     let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
     let width = names.map(|name| name.len()).max().unwrap_or_default();
     let mut text = String::new();
     for (title, names) in GROUPS {
         // Writing to a String does not fail.
         let _ = writeln!(text, "{head}{title}:{head:#}");
-        let known = names
+        for subcommand in names
             .iter()
-            .filter_map(|name| command.find_subcommand(name));
-        for one in known {
-            let aliases: Vec<&str> = one.get_visible_aliases().collect();
-            let also = match aliases.as_slice() {
-                [] => String::new(),
-                aliases => format!(" [alias: {}]", aliases.join(", ")),
-            };
-            let about = one.get_about().map(ToString::to_string).unwrap_or_default();
-            let called = one.get_name();
-            let room = " ".repeat(width - called.len());
-            let _ = writeln!(text, "  {name}{called}{name:#}{room}  {about}{also}");
+            .filter_map(|name| command.find_subcommand(name))
+        {
+            let about = subcommand
+                .get_about()
+                .map(ToString::to_string)
+                .unwrap_or_default();
+            let name = subcommand.get_name();
+            let padding = " ".repeat(width - name.len());
+            let _ = writeln!(text, "  {literal}{name}{literal:#}{padding}  {about}");
         }
         text.push('\n');
     }
@@ -101,7 +118,7 @@ mod tests {
     use crate::Cli;
 
     #[test]
-    fn every_command_stands_in_one_group_and_on_one_line() {
+    fn every_command_is_in_one_group_and_fits_80_columns() {
         let mut listed: Vec<&str> = GROUPS
             .iter()
             .flat_map(|(_, names)| *names)
@@ -113,11 +130,27 @@ mod tests {
         let count = listed.len();
         listed.sort_unstable();
         listed.dedup();
-        assert_eq!(listed.len(), count, "one stands there twice");
+        assert_eq!(listed.len(), count, "a command is listed twice");
         assert_eq!(listed, all.into_iter().collect::<Vec<_>>());
-        let help = grouped(Cli::command()).render_help().to_string();
-        let long = help.lines().find(|line| line.chars().count() > 100);
+        let help = grouped(Cli::command())
+            .term_width(80)
+            .render_help()
+            .to_string();
+        let long = help.lines().find(|line| line.chars().count() > 80);
         assert_eq!(long, None);
-        assert!(help.contains("Build images:") && help.contains("Exit codes:"));
+        assert!(help.contains("Daily work:") && help.contains("Exit codes:"));
+    }
+
+    #[test]
+    fn no_help_shows_an_empty_default() {
+        let root = with_details(Cli::command());
+        for (path, command) in visible_commands(&root, "oast") {
+            let mut args = command
+                .get_arguments()
+                .filter(|it| !it.is_hide_default_value_set());
+            let is_empty =
+                |arg: &clap::Arg| arg.get_default_values().iter().any(|it| it.is_empty());
+            assert!(!args.any(is_empty), "{path}");
+        }
     }
 }

@@ -71,7 +71,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
-    /// Try everything on this machine: push, bake, roll out, survive failures
+    /// Start a demo farm on this machine and take a guided tour
     Quickstart(quickstart::QuickstartArgs),
     Status(command::status::Args),
     Init(init::Args),
@@ -95,8 +95,9 @@ enum TopCommand {
     Secret(command::secret::Args),
     Notify(command::notify::Args),
     Team(command::team::Args),
+    #[command(hide = true)]
     List(command::noun::ListArgs),
-    #[command(visible_alias = "get")]
+    #[command(hide = true, alias = "get")]
     Show(command::noun::ShowArgs),
     Doctor(command::doctor::Args),
     Login(command::login::Args),
@@ -105,10 +106,10 @@ enum TopCommand {
     Audit(command::audit::Args),
     Context(command::context::Args),
     Operator(command::operator::Args),
-    /// Run a coordinator node
+    /// Run a member of the cluster
     Coordinator(DaemonArgs),
     Worker(command::worker::Args),
-    /// Run the local cloud: scale sets of namespaces behind a load balancer
+    /// Run the local cloud, which hosts fleets on one machine
     LocalCloud(DaemonArgs),
     Ship(command::ship::Args),
     Schema(schema::Args),
@@ -143,16 +144,7 @@ enum InternalCommand {
 fn main() -> ExitCode {
     let cli = match parse_cli() {
         Ok(cli) => cli,
-        Err(err) => {
-            // Ignore errors: standard error may be closed.
-            let _ = err.print();
-            let exit = if err.use_stderr() {
-                ProcessExit::Usage
-            } else {
-                ProcessExit::Ok
-            };
-            return exit.into();
-        }
+        Err(err) => return report_parse_error(&err).into(),
     };
     match run(cli) {
         Ok(exit) => exit.into(),
@@ -160,8 +152,27 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints the help, the version or a usage error.
+fn report_parse_error(err: &clap::Error) -> ProcessExit {
+    let words = std::env::args_os().skip(1);
+    let words: Vec<String> = words
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect();
+    if err.use_stderr()
+        && let Some(error) = help::explain_unknown_command(&Cli::command(), &words)
+    {
+        return fail::report(&error.into());
+    }
+    // Ignore errors: standard error may be closed.
+    let _ = err.print();
+    match err.use_stderr() {
+        true => ProcessExit::Usage,
+        false => ProcessExit::Ok,
+    }
+}
+
 fn parse_cli() -> Result<Cli, clap::Error> {
-    let mut command = help::grouped(Cli::command());
+    let mut command = help::grouped(help::with_details(Cli::command()));
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     output::adapt_to_terminal(is_wide_output(&matches));
     Cli::from_arg_matches(&matches).map_err(|err| err.format(&mut command))
@@ -234,7 +245,7 @@ fn run(cli: Cli) -> anyhow::Result<ProcessExit> {
         TopCommand::Schema(args) => schema::run(&args),
         TopCommand::Metrics(args) => command::metrics::run(&args),
         TopCommand::Errors(args) => command::errors::run(&args),
-        TopCommand::Man(args) => command::man::run(&args, Cli::command()),
+        TopCommand::Man(args) => command::man::run(&args, help::with_details(Cli::command())),
         TopCommand::ExitCodes(args) => command::errors::exit_codes(&args),
         TopCommand::Completion(args) => command::completion::run(&args, Cli::command()),
         TopCommand::Version(args) => version::run(&args),

@@ -9,6 +9,7 @@ mod bad_input;
 mod boot;
 mod clients;
 mod cluster;
+mod command_line;
 mod disturbed;
 mod examples;
 mod export;

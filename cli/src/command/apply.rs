@@ -29,7 +29,7 @@ mod wait;
 
 use prune::PruneScope;
 
-/// Create or update fleets, repositories and teams from files or a directory
+/// Create or update fleets, repositories and teams from files
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Resource file, directory of them, or `-` for standard input; may be repeated

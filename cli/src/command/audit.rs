@@ -23,7 +23,7 @@ use crate::output::{OutputArgs, ago, note, plain, table};
 /// Records per page.
 const PAGE: u32 = 500;
 
-/// Show the audit log, newest first: changes, denied requests and secret access
+/// Show who changed what, and which requests were denied
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {

@@ -106,7 +106,7 @@ impl ChangeOutput {
             }
             if status.code() == Code::OutOfRange {
                 return CliError::failed(plain(status.message()))
-                    .hint("`oast list runs` shows what is; `oast watch --all` follows from now on")
+                    .hint("`oast run list` shows the current state; `oast watch --all` follows from now on")
                     .into();
             }
             // An error from the member is final, but a connection error may be transient.

@@ -6,6 +6,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::block_on;
+use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{OutputArgs, bytes, count, plain, short};
@@ -22,6 +23,9 @@ pub struct Args {
     /// Fleet whose settings the releases have
     #[arg(long, value_name = "FLEET")]
     fleet: Option<String>,
+    /// Open the page in a browser
+    #[arg(long)]
+    web: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -35,6 +39,18 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         to: args.to.clone(),
         fleet: args.fleet.clone().unwrap_or_default(),
     };
+    if args.web {
+        let query = [
+            ("from", &request.from),
+            ("to", &request.to),
+            ("fleet", &request.fleet),
+        ];
+        return show_page(
+            &args.connect,
+            args.output,
+            &path_with_query("/compare", &query),
+        );
+    }
     block_on(async {
         let client = args.connect.client()?;
         let comparison = client

@@ -9,7 +9,7 @@ use oast_daemon::exit::ProcessExit;
 /// Print a completion script for a shell
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "bash: source <(oast completion bash)\nzsh:  oast completion zsh > \"${fpath[1]}/_oast\"\nfish: oast completion fish > ~/.config/fish/completions/oast.fish"
+    after_help = "To install it:\nbash: source <(oast completion bash)\nzsh:  oast completion zsh > \"${fpath[1]}/_oast\"\nfish: oast completion fish > ~/.config/fish/completions/oast.fish"
 )]
 pub struct Args {
     /// The shell

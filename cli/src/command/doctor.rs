@@ -46,7 +46,7 @@ const PROGRAMS: [(&str, &str); 8] = [
 /// Directories of administrative programs, which an ordinary user's PATH lacks.
 const ADMIN_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
 
-/// Check this machine's prerequisites and suggest a fix for each problem
+/// Check this machine's prerequisites and suggest fixes
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Data directory to check

@@ -72,6 +72,12 @@ enum ImageCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
+    /// Compare the packages, files and sizes of two images
+    Diff(diff::DiffArgs),
+    /// Point a channel to a version and request a rollout on the fleets that follow it
+    Promote(channel::PromoteImageArgs),
+    /// Point a channel to its previous version
+    Revert(channel::RevertArgs),
     /// Print a version's software bill of materials (SBOM)
     Sbom {
         /// web (the newest), web:3 or web@channel
@@ -106,10 +112,6 @@ enum ImageCommand {
     },
     /// Verify a version's disk, SBOMs and provenance against the farm's signature
     Verify(proof::VerifyArgs),
-    /// Point a channel to a version and request a rollout on the fleets that follow it
-    Promote(channel::PromoteImageArgs),
-    /// Point a channel to its previous version
-    Revert(channel::RevertArgs),
     /// Revoke a version: block new builds and rollouts from it, and list where it runs
     Revoke(channel::RevokeImageArgs),
     /// Restore a revoked version
@@ -126,8 +128,6 @@ enum ImageCommand {
     Unshare(share::UnshareImageArgs),
     /// List the fleets that run an image or build on it, and whether their version is current
     Usage(share::ImageUsageArgs),
-    /// Compare the packages, files and sizes of two images
-    Diff(diff::DiffArgs),
     /// Check an image against a cloud's requirements
     Lint(lint::LintArgs),
     /// Write a version's disk to a file

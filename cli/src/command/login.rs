@@ -20,7 +20,7 @@ use crate::output::{note, now_ms, span};
 use crate::sanitize::plain;
 use browser::BrowserLogin;
 
-/// Sign in with the farm's identity provider, or as the current CI job
+/// Sign in as a user or as the current CI job
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Sign in as a user through a browser on this machine; the default if there is one

@@ -12,7 +12,7 @@ use crate::output::note;
 /// Generate man pages
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Read one: man ./man/oast-run.1\nInstall system-wide: oast man /usr/local/share/man/man1"
+    after_help = "To read a page: man ./man/oast-run.1\nTo install them: oast man /usr/local/share/man/man1"
 )]
 pub struct Args {
     /// Output directory; created if missing

@@ -6,6 +6,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::block_on;
+use crate::browser::show_page;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
@@ -25,7 +26,11 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum PipelineCommand {
     /// List pipelines with the status of each branch
-    List,
+    List {
+        /// Open the page in a browser
+        #[arg(long)]
+        web: bool,
+    },
     /// Show the status of a pipeline's branches
     Show {
         /// Pipeline name
@@ -41,7 +46,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let (connect, output) = (&args.connect, args.output);
     block_on(async {
         match &args.command {
-            PipelineCommand::List => list(connect, output, None).await,
+            PipelineCommand::List { web: true } => show_page(connect, output, "/pipelines"),
+            PipelineCommand::List { web: false } => list(connect, output, None).await,
             PipelineCommand::Show { name } => list(connect, output, Some(name)).await,
             PipelineCommand::History(args) => history::run(connect, output, args).await,
         }
@@ -75,7 +81,7 @@ pub async fn list(
             ProcessExit::NotFound,
             format!("there is no pipeline `{name}`"),
         );
-        return Err(error.hint("`oast list pipelines` shows them").into());
+        return Err(error.hint("`oast pipeline list` shows them").into());
     }
     let empty = "No pipeline has a result yet: `oast run` starts one.";
     output.list(&pipelines, |pipeline| &pipeline.name, empty, branch_table)?;

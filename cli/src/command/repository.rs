@@ -32,7 +32,7 @@ const SLOW_POLL: TimeSpan = TimeSpan::from_secs(5 * 60);
 /// Characters of a repository's name that its secrets' names start with.
 const SECRET_PREFIX_MAX: usize = 50;
 
-/// Connect repositories on GitHub, Azure DevOps, GitLab, Bitbucket and Gitea
+/// Connect repositories on GitHub, GitLab and other Git hosts
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]

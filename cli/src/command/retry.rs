@@ -12,7 +12,7 @@ use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{OutputArgs, note};
 
-/// Retry a finished run with the same source and inputs, reusing completed steps
+/// Retry a finished run, reusing its completed steps
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Run id, such as r-42

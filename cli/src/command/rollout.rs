@@ -47,29 +47,6 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum RolloutCommand {
-    /// Preview a rollout, batch by batch, without changing anything
-    Plan(control::PlanArgs),
-    /// Roll a version out
-    Start(control::StartArgs),
-    /// Pause a rollout after the current batch
-    Pause(control::ControlArgs),
-    /// Resume a paused rollout; a failed batch or hook is retried
-    Resume(control::ControlArgs),
-    /// Continue without the hook that failed or whose outcome is unknown
-    SkipHook(control::ControlArgs),
-    /// Skip the remaining soak time of the current batch
-    #[command(alias = "promote")]
-    SkipSoak(control::PromoteRolloutArgs),
-    /// Approve a rollout
-    Approve(control::ControlArgs),
-    /// Resume a paused rollout, or roll out a rolled-back version again
-    Retry(control::ControlArgs),
-    /// Freeze one or all fleets: no new batch starts, except in rollbacks
-    Freeze(control::FreezeArgs),
-    /// Unfreeze one or all fleets
-    Unfreeze(control::UnfreezeArgs),
-    /// Roll out to scale sets managed by your own Terraform: create, show and apply a plan
-    Terraform(terraform::TerraformArgs),
     /// List rollouts, newest first
     #[command(alias = "history")]
     List {
@@ -89,7 +66,7 @@ enum RolloutCommand {
         web: bool,
     },
     /// Show a rollout's batches and gate results
-    #[command(visible_alias = "show")]
+    #[command(alias = "show")]
     Status {
         /// A fleet (its newest rollout) or a rollout such as ro-42
         #[arg(value_name = "FLEET|ROLLOUT")]
@@ -139,6 +116,29 @@ enum RolloutCommand {
     },
     /// Roll a fleet back: during a rollout to its stable version, otherwise to the one before
     Rollback(RollbackArgs),
+    /// Approve a rollout
+    Approve(control::ControlArgs),
+    /// Preview a rollout, batch by batch, without changing anything
+    Plan(control::PlanArgs),
+    /// Roll a version out
+    Start(control::StartArgs),
+    /// Pause a rollout after the current batch
+    Pause(control::ControlArgs),
+    /// Resume a paused rollout; a failed batch or hook is retried
+    Resume(control::ControlArgs),
+    /// Continue without the hook that failed or whose outcome is unknown
+    SkipHook(control::ControlArgs),
+    /// Skip the remaining soak time of the current batch
+    #[command(alias = "promote")]
+    SkipSoak(control::PromoteRolloutArgs),
+    /// Resume a paused rollout, or roll out a rolled-back version again
+    Retry(control::ControlArgs),
+    /// Freeze one or all fleets: no new batch starts, except in rollbacks
+    Freeze(control::FreezeArgs),
+    /// Unfreeze one or all fleets
+    Unfreeze(control::UnfreezeArgs),
+    /// Roll out to scale sets managed by your own Terraform: create, show and apply a plan
+    Terraform(terraform::TerraformArgs),
 }
 
 #[derive(Debug, clap::Args)]

@@ -44,7 +44,7 @@ mod upload;
 /// Runs per page.
 pub const PAGE: u32 = 50;
 
-/// Run a pipeline on local files, or on a repository's branch, tag or commit
+/// Run a pipeline on local files or a repository, or inspect runs
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,

@@ -4,16 +4,20 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::block_on;
+use crate::browser::{path_with_query, show_page};
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{OutputArgs, OutputFormat, note, or_dash, plain, state, table};
 
-/// Find a commit, run, version, fleet or package, and where it is deployed
+/// Find a commit, run, version, fleet or package
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// At least 7 digits of a commit, an ID, a version, part of a name, or a package
     #[arg(value_name = "TEXT")]
     query: String,
+    /// Open the page in a browser
+    #[arg(long)]
+    web: bool,
     #[command(flatten)]
     connect: ConnectArgs,
     #[command(flatten)]
@@ -22,6 +26,10 @@ pub struct Args {
 
 /// Runs `oast search`.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
+    if args.web {
+        let path = path_with_query("/search", &[("q", &args.query)]);
+        return show_page(&args.connect, args.output, &path);
+    }
     block_on(async {
         let client = args.connect.client()?;
         let results = client

@@ -67,7 +67,7 @@ pub(super) async fn load(
         @if !items.is_empty() {
             h2 { "Needs attention " span.count { (items.len() + more) } }
             ul.attention { @for item in &items { (item) } }
-            @if more > 0 { p.quiet { (more) " more failed: " code { "oast list pipelines" } } }
+            @if more > 0 { p.quiet { (more) " more failed: " code { "oast pipeline list" } } }
         }
     })
 }
