@@ -13,6 +13,7 @@ mod observer;
 mod report;
 mod repository;
 mod supervisor;
+mod tour;
 mod ui;
 
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use oast_daemon::clock::{Clock, SystemClock, timeout};
 use oast_daemon::lock::DirLock;
+use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::{random, shutdown};
 use oast_model::units::ByteSize;
@@ -53,6 +55,8 @@ const GRACE: Duration = Duration::from_secs(5);
 const DISK_NEEDED: u64 = 6 << 30;
 /// Polling interval while the farm starts.
 const LOOK: Duration = Duration::from_millis(50);
+/// How long the sign-in link works: as long as a session.
+const LINK_LIFETIME_MS: u64 = 12 * 3600 * 1000;
 /// Lines of a process's log that an error shows.
 const LOG_LINES: usize = 15;
 
@@ -80,9 +84,12 @@ pub struct QuickstartArgs {
     /// Pull the images of Docker Hub, or of the registry HOST, from this URL (repeatable).
     #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
     registry_mirror: Vec<mirror::RegistryMirror>,
-    /// Start the farm with only the team `demo`, and push nothing.
+    /// Skip the demo, and start an empty farm with the team `demo`.
     #[arg(long)]
     no_demo: bool,
+    /// Print every step of the demo, and all of its measurements.
+    #[arg(long, conflicts_with = "no_demo")]
+    verbose: bool,
     /// Exit after the demo, with 0 on success and 1 on failure.
     #[arg(long)]
     exit: bool,
@@ -149,7 +156,7 @@ async fn quickstart(
     exe: PathBuf,
     tasks: &TaskRegistry,
 ) -> anyhow::Result<bool> {
-    let ui = DemoUi::new();
+    let ui = DemoUi::new(args.verbose);
     let clock = SystemClock;
     let begun = clock.monotonic();
     std::fs::create_dir_all(&args.data).with_context(|| format!("make {}", args.data.display()))?;
@@ -197,33 +204,44 @@ async fn quickstart(
     let held = HeldProcesses::default();
     let up = AtomicBool::new(false);
     let supervisor = (ProcessSupervisor::new(held.clone()), &up);
-    run_until_exit(&layout, &farm, events, args, tasks, &ui, supervisor, async {
-        let client = set_up(&layout, args.no_demo).await?;
-        drop(waiting);
-        up.store(true, Ordering::Relaxed);
-        let started = clock.monotonic() - begun;
-        ui.print_line(format!(
-            "The farm is up after {:.1} s.",
-            started.as_secs_f64()
-        ));
-        let context = context::save_local_context(client.addresses(), &layout.token("you")?, "demo")?;
-        if let Some(before) = &context.replaced {
-            ui.print_line(format!(
-                "Context {} stood for {before}, where nothing answers; it stands for this farm now.",
-                context.name
-            ));
-        }
-        if args.no_demo {
-            ui.print_line(report::first_steps(&layout, &context));
-            return Ok(true);
-        }
-        let stage = prepare_demo(&layout, &farm, client, counter, tasks, &ui, held).await?;
-        let report = run_demo(&stage, started).await?;
-        report.print();
-        let good = report.passed();
-        ui.print_line(report::next_steps(&layout, &context));
-        Ok(good)
-    })
+    run_until_exit(
+        &layout,
+        &farm,
+        events,
+        args,
+        tasks,
+        &ui,
+        supervisor,
+        async {
+            let client = set_up(&layout, args.no_demo).await?;
+            drop(waiting);
+            up.store(true, Ordering::Relaxed);
+            let started = clock.monotonic() - begun;
+            let context =
+                context::save_local_context(client.addresses(), &layout.token("you")?, "demo")?;
+            // A token must not end up in a log, so only a terminal gets the link.
+            let link_token = match ui.is_terminal() && !args.exit {
+                true => create_browser_token(&client).await.ok(),
+                false => None,
+            };
+            ui.print_line(tour::welcome(&layout, &context, link_token.as_ref()));
+            if args.no_demo {
+                ui.print_line(tour::EMPTY_FARM);
+                return Ok(true);
+            }
+            let stage = prepare_demo(&layout, &farm, client, counter, tasks, &ui, held).await?;
+            let report = run_demo(&stage, started).await?;
+            let good = report.passed();
+            if args.verbose {
+                ui.print_line(format!("\n{}", report.measurements().trim_end()));
+            }
+            ui.print_line(format!("\n{}", report.verdict()));
+            if !args.exit {
+                ui.print_line(tour::next_steps(&layout));
+            }
+            Ok(good)
+        },
+    )
     .await
 }
 
@@ -294,20 +312,22 @@ async fn run_until_exit(
                 Ok(good) if args.exit => break Ok(good),
                 Ok(good) => {
                     result = Some(good);
-                    ui.print_line("\nThe farm stays up. Ctrl-C ends it.");
+                    ui.print_line(tour::KEEPS_RUNNING);
                 }
                 // Keep the farm up, because the user may be using it.
                 Err(err) if is_up() && !args.exit => {
                     result = Some(false);
                     supervisor.take_over(clock.monotonic());
+                    ui.end_push();
                     ui.print_line(format!("\n✖ The demo did not finish: {err:#}"));
-                    ui.print_line("The farm keeps running. Ctrl-C stops it.");
+                    ui.print_line("You can still inspect the farm. Press Ctrl-C to stop it.");
                 }
                 Err(err) => break Err(err),
             },
         }
     };
-    let waiting = ui.wait("ending the farm");
+    ui.end_push();
+    let waiting = ui.wait("stopping the farm");
     farm.shutdown(GRACE)?;
     let ended = timeout(&SystemClock, GRACE * 3, events.finish()).await;
     drop(waiting);
@@ -443,37 +463,59 @@ async fn user_token(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::R
     if asked.is_ok() {
         return Ok(());
     }
+    let token = create_admin_token(client, "you", 0).await?;
+    layout.save_token("you", token.expose())
+}
+
+/// Creates the short-lived token of the sign-in link, which stays in the terminal's history.
+async fn create_browser_token(client: &FarmClient) -> anyhow::Result<Secret<String>> {
+    create_admin_token(client, "browser", LINK_LIFETIME_MS).await
+}
+
+/// Creates a token whose name starts with `prefix`. It does not expire if `ttl_ms` is 0.
+async fn create_admin_token(
+    client: &FarmClient,
+    prefix: &str,
+    ttl_ms: u64,
+) -> anyhow::Result<Secret<String>> {
     let request = CreateTokenRequest {
         request_id: random::request_id(),
-        name: format!("you-{:06x}", random::number() & 0xff_ffff),
+        name: format!("{prefix}-{:06x}", random::number() & 0xff_ffff),
         role: "admin".into(),
-        team: String::new(),
-        ttl_ms: 0,
+        ttl_ms,
         ..CreateTokenRequest::default()
     };
-    let made = client
+    let created = client
         .call(|member| {
             let request = request.clone();
             async move { member.operator().create_token(request).await }
         })
         .await
-        .context("make a token for you")?;
-    layout.save_token("you", &made.token)?;
-    Ok(())
+        .context("create a token")?;
+    Ok(Secret::new(created.token))
 }
 
 /// Runs the four pushes and collects their results.
 async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<DemoReport> {
     let version = |push: u32| (stage.last + push).to_string();
+    let narrate = |line: String| {
+        stage.ui.end_push();
+        stage.ui.print_line(line);
+    };
     let first = stage.first(&version(1)).await?;
+    let instances = stage.fleet.borrow().total;
+    narrate(tour::first_push(&first, instances));
     // Requests before the first page was served do not count.
     let serving = stage.load.counts();
     let second = stage.second(&version(2)).await?;
+    narrate(tour::second_push(&second));
     let after_second = stage.load.counts();
     let third = stage.third(&version(3)).await?;
+    narrate(tour::third_push(&third));
     let after_third = stage.load.counts();
     let replaced = replacements(stage);
     let (fourth, losses) = stage.fourth(&version(4)).await?;
+    narrate(tour::fourth_push(&fourth, losses.len()));
     let after_fourth = stage.load.counts();
     // The farm has fully recovered: every member votes.
     let _ = stage
@@ -488,6 +530,7 @@ async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<Demo
     let replaced_again = replacements(stage);
     Ok(DemoReport {
         started,
+        instances,
         second_requests: after_second.since(&serving),
         third_requests: after_third.since(&after_second),
         fourth_requests: after_fourth.since(&after_third),

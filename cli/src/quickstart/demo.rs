@@ -90,8 +90,7 @@ pub struct CrashResult {
 impl DemoContext {
     /// Push 1: everything is new.
     pub async fn first(&self, version: &str) -> anyhow::Result<PushResult> {
-        self.ui
-            .chapter("Push 1: a Debian image with a web server, from nothing");
+        self.ui.begin_push("Push 1 bakes a web server");
         example::set_version(self.repository.folder(), version)?;
         self.load.expect(version);
         self.push_and_follow("Serve the site", version, true).await
@@ -99,8 +98,7 @@ impl DemoContext {
 
     /// Push 2: the site changes.
     pub async fn second(&self, version: &str) -> anyhow::Result<PushResult> {
-        self.ui
-            .chapter("Push 2: the site changes, the fleet keeps serving");
+        self.ui.begin_push("Push 2 changes the site");
         example::set_version(self.repository.folder(), version)?;
         self.load.expect(version);
         self.push_and_follow("Change the site", version, true).await
@@ -108,7 +106,7 @@ impl DemoContext {
 
     /// Push 3: the site is broken.
     pub async fn third(&self, version: &str) -> anyhow::Result<PushResult> {
-        self.ui.chapter("Push 3: a broken site");
+        self.ui.begin_push("Push 3 breaks the site");
         example::set_version(self.repository.folder(), version)?;
         example::break_page(self.repository.folder())?;
         self.push_and_follow("Break the site", version, false).await
@@ -116,8 +114,7 @@ impl DemoContext {
 
     /// Push 4: a slow bake and a rollout, while a worker and the leader are killed in each.
     pub async fn fourth(&self, version: &str) -> anyhow::Result<(PushResult, Vec<CrashResult>)> {
-        self.ui
-            .chapter("Push 4: SIGKILL of a worker and of the leader, mid-bake and mid-rollout");
+        self.ui.begin_push("Push 4 runs during crashes");
         example::set_version(self.repository.folder(), version)?;
         example::fix_page(self.repository.folder())?;
         example::add_slow_steps(self.repository.folder(), self.counter.address(), &self.mark)?;
@@ -140,7 +137,7 @@ impl DemoContext {
         let pushed = clock.monotonic();
         let commit = self.repository.push(message).await?;
         self.ui
-            .print_line(format!("  pushed {}", &commit[..commit.len().min(10)]));
+            .detail(&format!("pushed {}", &commit[..commit.len().min(10)]));
         let mut run = self.run_of(&commit).await?;
         self.set_followed_run(Some(run.id.clone()));
         let mut recorder = RunTeller::new(&self.ui);
@@ -183,12 +180,12 @@ impl DemoContext {
         if good {
             let line = crate::command::image::signed_provenance(&self.client, &chapter.run.version)
                 .await?;
-            self.ui.print_line(format!("  {line}"));
+            self.ui.detail(&line);
         }
         self.wait_until_settled(wanted).await?;
         chapter.settled = clock.monotonic() - pushed;
-        self.ui.print_line(format!(
-            "  run {} {}: {}",
+        self.ui.detail(&format!(
+            "run {} {}: {}",
             chapter.run.id, chapter.run.phase, chapter.run.reason
         ));
         Ok(chapter)
@@ -355,16 +352,16 @@ impl DemoContext {
         resumed: impl Future<Output = anyhow::Result<(String, u64)>>,
     ) -> anyhow::Result<CrashResult> {
         let clock = SystemClock;
-        self.ui.print_line(format!(
-            "  ⚡ SIGKILL {worker} {when} (its leases end after {LEASE_TTL} of silence)"
+        self.ui.detail(&format!(
+            "killed {worker} {when}; its leases expire in {LEASE_TTL}"
         ));
         self.held.hold(worker);
         self.farm.kill(worker, KILL)?;
         let killed = clock.monotonic();
         let (other, _) = resumed.await?;
         let lost = clock.monotonic() - killed;
-        self.ui.print_line(format!(
-            "  {other} goes on after {:.1} s",
+        self.ui.detail(&format!(
+            "{other} resumed the work after {:.1} s",
             lost.as_secs_f64()
         ));
         self.farm.restart(worker)?;
@@ -390,14 +387,14 @@ impl DemoContext {
         let leader = self.leader(0).await?;
         let name = format!("member-{leader}");
         self.ui
-            .print_line(format!("  ⚡ SIGKILL {name}, the leader, {when}"));
+            .detail(&format!("killed the leader, {name}, {when}"));
         self.held.hold(&name);
         self.farm.kill(&name, KILL)?;
         let killed = clock.monotonic();
         let next = self.leader(leader).await?;
         let lost = clock.monotonic() - killed;
-        self.ui.print_line(format!(
-            "  member-{next} leads after {:.1} s",
+        self.ui.detail(&format!(
+            "member-{next} became the leader after {:.1} s",
             lost.as_secs_f64()
         ));
         self.farm.restart(&name)?;

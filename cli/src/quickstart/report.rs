@@ -1,27 +1,22 @@
 //! The demo's table of measurements and its verdict.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::time::Duration;
 
-use comfy_table::presets::UTF8_FULL_CONDENSED;
-use comfy_table::{ContentArrangement, Table};
-
-use super::demo::{CrashResult, FLEET, PushResult};
+use super::demo::{CrashResult, PushResult};
 use super::example::SLOW_STEPS;
-use super::layout::QuickstartLayout;
 use super::load::LoadCounts;
-use crate::context::LocalContext;
+use crate::output::table;
 
-/// Width of the table in characters; longer texts are wrapped.
-const TABLE_WIDTH: u16 = 110;
 /// Minimum number of requests served during the rolling update.
 const REQUESTS_MIN: u64 = 1_000;
 
 /// The demo's measurements.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct DemoReport {
     pub started: Duration,
+    /// The size of the fleet.
+    pub instances: u32,
     pub first: PushResult,
     pub second: PushResult,
     pub third: PushResult,
@@ -44,56 +39,74 @@ pub struct DemoReport {
 struct ReportLine {
     what: String,
     measured: String,
-    bar: String,
+    target: String,
     /// Whether the target was met; absent if there is no target.
     good: Option<bool>,
     /// A timing target depends on the machine's speed, so it does not affect success.
     timing: bool,
 }
 
+impl ReportLine {
+    fn fails_demo(&self) -> bool {
+        !self.timing && self.good == Some(false)
+    }
+}
+
 impl DemoReport {
     /// Whether all required checks passed. Timings are shown but do not count.
     pub fn passed(&self) -> bool {
-        self.lines()
-            .iter()
-            .filter(|line| !line.timing)
-            .all(|line| line.good != Some(false))
+        !self.lines().iter().any(ReportLine::fails_demo)
     }
 
-    /// Prints the table on standard output.
-    pub fn print(&self) {
-        let mut table = Table::new();
-        table
-            .load_style(UTF8_FULL_CONDENSED)
-            .set_content_arrangement(ContentArrangement::Dynamic)
-            .set_width(TABLE_WIDTH);
-        table.set_header(["", "measured", "bar", ""]);
-        for line in self.lines() {
-            let mark = match line.good {
-                Some(true) => "✔",
-                Some(false) => "✖",
-                None => "",
-            };
-            table.add_row([line.what, line.measured, line.bar, mark.to_owned()]);
-        }
-        // Ignore errors: a closed terminal must not stop the farm.
-        let mut out = anstream::stdout().lock();
-        let _ = writeln!(out, "\n{table}");
-        for counts in [
+    /// Two lines on success, and otherwise a line for each failure.
+    pub fn verdict(&self) -> String {
+        let loads = [
             &self.second_requests,
             &self.third_requests,
             &self.fourth_requests,
-        ] {
-            for reason in &counts.reasons {
-                let _ = writeln!(out, "failed request: {reason}");
-            }
+        ];
+        if self.passed() {
+            let requests: u64 = loads.iter().map(|load| load.good).sum();
+            return format!(
+                "The demo passed: all {requests} requests to the site succeeded.\n\
+                 The broken site reached {} of {} instances, and no finished step ran twice.",
+                self.bad_instances.len(),
+                self.instances
+            );
         }
+        let mut lines = vec!["The demo failed:".to_owned()];
+        for line in self.lines().into_iter().filter(ReportLine::fails_demo) {
+            let ReportLine {
+                what,
+                measured,
+                target,
+                ..
+            } = line;
+            lines.push(format!("  {what}: {measured}, expected {target}"));
+        }
+        let reasons = loads.iter().flat_map(|load| &load.reasons);
+        lines.extend(reasons.map(|reason| format!("  Failed request: {reason}")));
+        lines.join("\n")
+    }
+
+    /// The table of all measurements.
+    pub fn measurements(&self) -> String {
+        let rows = self.lines().into_iter().map(|line| {
+            let result = match (line.good, line.timing) {
+                (None, _) => "",
+                (Some(true), _) => "passed",
+                (Some(false), true) => "missed",
+                (Some(false), false) => "failed",
+            };
+            [line.what, line.measured, line.target, result.to_owned()]
+        });
+        table(["MEASUREMENT", "VALUE", "TARGET", "RESULT"], rows)
     }
 
     fn lines(&self) -> Vec<ReportLine> {
         let mut lines = vec![
             fact(
-                "Farm up: 3 members, 2 workers, local cloud",
+                "Start of 3 members, 2 workers and the local cloud",
                 seconds(self.started),
             ),
             timing(
@@ -112,7 +125,7 @@ impl DemoReport {
                 2.0,
             ),
             timing(
-                "Push 2: commit to all 6 instances, soak 1 s each batch",
+                "Push 2: commit to all instances, with a 1 s soak per batch",
                 Some(self.second.settled),
                 15.0,
             ),
@@ -120,7 +133,7 @@ impl DemoReport {
             ReportLine {
                 what: "Push 2: requests".into(),
                 measured: self.second_requests.good.to_string(),
-                bar: format!("at least {REQUESTS_MIN}"),
+                target: format!("at least {REQUESTS_MIN}"),
                 good: Some(self.second_requests.good >= REQUESTS_MIN),
                 timing: true,
             },
@@ -130,14 +143,14 @@ impl DemoReport {
                     "{}, {}",
                     self.third.rollout.phase, self.third.rollout.reason
                 ),
-                bar: "rolled back automatically".into(),
+                target: "rolled back automatically".into(),
                 good: Some(self.third.rollout.phase == "rolled_back"),
                 timing: false,
             },
             ReportLine {
-                what: "Push 3: instances ever on it".into(),
+                what: "Push 3: instances that ran it".into(),
                 measured: self.bad_instances.len().to_string(),
-                bar: "at most 1".into(),
+                target: "at most 1".into(),
                 good: Some(self.bad_instances.len() <= 1),
                 timing: false,
             },
@@ -145,7 +158,7 @@ impl DemoReport {
             ReportLine {
                 what: "Push 4: the run".into(),
                 measured: self.fourth.run.phase.clone(),
-                bar: "succeeded".into(),
+                target: "succeeded".into(),
                 good: Some(self.fourth.run.phase == "succeeded"),
                 timing: false,
             },
@@ -155,14 +168,11 @@ impl DemoReport {
         ];
         for loss in &self.losses {
             lines.push(fact(
-                &format!("Push 4: lost by SIGKILL of {}", loss.what),
+                &format!("Push 4: delay after killing {}", loss.what),
                 seconds(loss.lost),
             ));
         }
-        lines.push(fact(
-            "Instances were started by",
-            self.boot_notes.join("; "),
-        ));
+        lines.push(fact("Instance start mode", self.boot_notes.join("; ")));
         lines
     }
 
@@ -172,13 +182,13 @@ impl DemoReport {
             .map(|step| self.step_counts.get(*step).copied().unwrap_or(0))
             .collect();
         ReportLine {
-            what: "Push 4: executions of each finished step, counted outside".into(),
+            what: "Push 4: runs of each slow step".into(),
             measured: counts
                 .iter()
                 .map(u32::to_string)
                 .collect::<Vec<_>>()
                 .join(", "),
-            bar: "1 each".into(),
+            target: "1 each".into(),
             good: Some(counts.iter().all(|count| *count == 1)),
             timing: false,
         }
@@ -193,7 +203,7 @@ impl DemoReport {
                 .map(u32::to_string)
                 .collect::<Vec<_>>()
                 .join(", "),
-            bar: "1 each".into(),
+            target: "1 each".into(),
             good: Some(!counts.is_empty() && counts.iter().all(|count| *count == 1)),
             timing: false,
         }
@@ -204,18 +214,18 @@ fn fact(what: &str, measured: String) -> ReportLine {
     ReportLine {
         what: what.into(),
         measured,
-        bar: String::new(),
+        target: String::new(),
         good: None,
         timing: true,
     }
 }
 
-fn timing(what: &str, measured: Option<Duration>, bar: f64) -> ReportLine {
+fn timing(what: &str, measured: Option<Duration>, target: f64) -> ReportLine {
     ReportLine {
         what: what.into(),
         measured: measured.map_or_else(|| "never".into(), seconds),
-        bar: format!("≤ {bar:.0} s"),
-        good: Some(measured.is_some_and(|measured| measured.as_secs_f64() <= bar)),
+        target: format!("≤ {target:.0} s"),
+        good: Some(measured.is_some_and(|measured| measured.as_secs_f64() <= target)),
         timing: true,
     }
 }
@@ -224,7 +234,7 @@ fn requests(push: &str, counts: &LoadCounts) -> ReportLine {
     ReportLine {
         what: format!("{push}: failed requests of {}", counts.good + counts.failed),
         measured: counts.failed.to_string(),
-        bar: "0".into(),
+        target: "0".into(),
         good: Some(counts.failed == 0),
         timing: false,
     }
@@ -234,40 +244,51 @@ fn seconds(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())
 }
 
-/// The line that selects this farm, if commands would use another.
-fn choose_context(context: &LocalContext) -> String {
-    match context.current {
-        true => String::new(),
-        false => format!("  export OAST_CONTEXT={}\n", context.name),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn successful_report() -> DemoReport {
+        let requests = LoadCounts {
+            good: 2_000,
+            ..LoadCounts::default()
+        };
+        let mut report = DemoReport {
+            instances: 6,
+            second_requests: requests.clone(),
+            fourth_requests: requests,
+            bad_instances: vec!["web-a-0".into()],
+            step_counts: SLOW_STEPS.map(|step| (step.to_owned(), 1)).into(),
+            replaced: [("web-a-0".to_owned(), 1)].into(),
+            ..DemoReport::default()
+        };
+        report.third.rollout.phase = "rolled_back".into();
+        report.fourth.run.phase = "succeeded".into();
+        report
     }
-}
 
-/// [`next_steps`] for a farm without the demo.
-pub fn first_steps(layout: &QuickstartLayout, context: &LocalContext) -> String {
-    let member = layout.members().into_iter().next().unwrap_or_default();
-    format!(
-        "\nOpen http://{member}/, and try in another terminal\n{}  cd YOUR-REPOSITORY && oast init\n\
-         The token for `git push` is in {}, and `oast` is {}.",
-        choose_context(context),
-        layout.root().join("tokens/you").display(),
-        layout.exe().display(),
-    )
-}
+    #[test]
+    fn a_slow_demo_passes_with_a_verdict_of_two_lines() {
+        let mut report = successful_report();
+        report.second.settled = Duration::from_secs(100);
+        assert_eq!(
+            report.verdict(),
+            "The demo passed: all 4000 requests to the site succeeded.\n\
+             The broken site reached 1 of 6 instances, and no finished step ran twice."
+        );
+        assert!(report.measurements().contains("missed"));
+    }
 
-/// Addresses to open and commands that work as typed.
-pub fn next_steps(layout: &QuickstartLayout, context: &LocalContext) -> String {
-    let member = layout.members().into_iter().next().unwrap_or_default();
-    let choose = choose_context(context);
-    format!(
-        "\nOpen\n  http://{member}/          runs, logs, instances\n  http://{}/          the fleet through its load balancer\n\
-         \nTry, in another terminal\n{choose}  oast run list\n  oast fleet show {FLEET}\n  oast rollout status {FLEET}\n  \
-         oast logs $(oast run list -o name | head -n 1)\n  oast image export web --format vhd -f web.vhd\n  \
-         cd YOUR-REPOSITORY && oast init\n  \
-         git -C {} push http://you:TOKEN@{member}/git/web.git\n\
-         where TOKEN is in {}, and `oast` is {}.",
-        layout.fleet(),
-        layout.repository().display(),
-        layout.root().join("tokens/you").display(),
-        layout.exe().display(),
-    )
+    #[test]
+    fn a_failed_demo_names_each_failed_check_and_request() {
+        let mut report = successful_report();
+        report.third_requests.failed = 1;
+        report.third_requests.reasons = vec!["status 502".into()];
+        assert!(!report.passed());
+        assert_eq!(
+            report.verdict(),
+            "The demo failed:\n  Push 3: failed requests of 1: 1, expected 0\n  \
+             Failed request: status 502"
+        );
+    }
 }

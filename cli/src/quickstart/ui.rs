@@ -1,13 +1,14 @@
-//! The demo's display: progress bars on a terminal, otherwise one line per change.
+//! The demo's display. A terminal shows the current activity, and `--verbose` prints every change.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use oast_proto::v1::{Rollout, Run, Step};
 
-use crate::output::note;
+use crate::output::{note, plain};
 
 /// Width of a bar in characters.
 const BAR_WIDTH: u16 = 24;
@@ -18,28 +19,59 @@ const FRAME: Duration = Duration::from_millis(120);
 #[derive(Clone, Debug)]
 pub struct DemoUi {
     bars: Option<MultiProgress>,
+    is_verbose: bool,
+    /// The current push's title and its spinner.
+    push: Arc<Mutex<Option<(String, SpinnerLine)>>>,
 }
 
 impl DemoUi {
     /// Uses progress bars if standard error is a terminal.
-    pub fn new() -> DemoUi {
+    pub fn new(is_verbose: bool) -> DemoUi {
         DemoUi {
             bars: std::io::stderr().is_terminal().then(MultiProgress::new),
+            is_verbose,
+            push: Arc::default(),
         }
+    }
+
+    /// Whether the output goes to a terminal.
+    pub fn is_terminal(&self) -> bool {
+        self.bars.is_some()
     }
 
     /// Prints a permanent line.
     pub fn print_line(&self, text: impl AsRef<str>) {
         match &self.bars {
-            // Ignore errors: a closed terminal must not stop the farm.
-            Some(bars) => drop(bars.println(text.as_ref())),
+            Some(bars) => bars.suspend(|| note(text)),
             None => note(text),
         }
     }
 
-    /// Prints a heading, preceded by an empty line.
-    pub fn chapter(&self, text: &str) {
-        self.print_line(format!("\n\u{1b}[1m{text}\u{1b}[0m"));
+    /// Shows that a push is in progress, until [`DemoUi::end_push`].
+    pub fn begin_push(&self, title: &str) {
+        if self.is_verbose {
+            self.print_line(format!("\n\u{1b}[1m{title}\u{1b}[0m"));
+        }
+        *self.current_push() = Some((title.to_owned(), self.wait(title)));
+    }
+
+    /// Reports an event of the current push.
+    pub fn detail(&self, text: &str) {
+        let text = plain(text);
+        if self.is_verbose {
+            self.print_line(format!("  {text}"));
+        } else if let Some((title, spinner)) = &*self.current_push() {
+            spinner.set_message(&format!("{title}: {text}"));
+        }
+    }
+
+    /// Removes the current push's spinner, if there is one.
+    pub fn end_push(&self) {
+        *self.current_push() = None;
+    }
+
+    fn current_push(&self) -> MutexGuard<'_, Option<(String, SpinnerLine)>> {
+        self.push.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Shows a spinner for a slow operation.
@@ -47,7 +79,7 @@ impl DemoUi {
         let bar = self.bars.as_ref().map(|bars| {
             let bar = bars.add(ProgressBar::new_spinner());
             bar.set_style(
-                ProgressStyle::with_template("  {spinner} {msg} {elapsed:.dim}")
+                ProgressStyle::with_template("{spinner} {wide_msg} {elapsed:.dim}")
                     .expect("the template is well-formed"),
             );
             bar.set_message(text.to_owned());
@@ -187,7 +219,7 @@ impl RunTeller {
     fn print_once(&mut self, key: &str, text: &str) {
         if self.told.get(key).is_none_or(|told| told != text) {
             self.told.insert(key.to_owned(), text.to_owned());
-            self.ui.print_line(format!("  {text}"));
+            self.ui.detail(text);
         }
     }
 }

@@ -10,6 +10,7 @@ const STYLE: &str = include_str!("assets/oast.css");
 const INSIGHTS_STYLE: &str = include_str!("assets/insights.css");
 const SCRIPT: &str = include_str!("assets/oast.js");
 const LOG: &str = include_str!("assets/log.js");
+const SIGN_IN: &str = include_str!("assets/sign-in.js");
 const ICON: &str = include_str!("assets/oast.svg");
 
 pub(super) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Response {
@@ -18,6 +19,7 @@ pub(super) async fn asset(Path(name): Path<String>, headers: HeaderMap) -> Respo
         "insights.css" => ("text/css; charset=utf-8", INSIGHTS_STYLE),
         "oast.js" => ("text/javascript; charset=utf-8", SCRIPT),
         "log.js" => ("text/javascript; charset=utf-8", LOG),
+        "sign-in.js" => ("text/javascript; charset=utf-8", SIGN_IN),
         "oast.svg" => ("image/svg+xml", ICON),
         _ => return (StatusCode::NOT_FOUND, "no such file\n").into_response(),
     };

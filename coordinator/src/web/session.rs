@@ -188,6 +188,7 @@ pub(super) fn sign_in_page(
             button.main[provider.is_none()] { "Sign in" }
             p.quiet { "No token? An administrator makes one: " code { "oast operator token create NAME --role operator" } }
         }
+        script type="module" src="/assets/sign-in.js" {}
     };
     (code, Html(page::bare("Sign in", &body).into_string())).into_response()
 }

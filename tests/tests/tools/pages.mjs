@@ -108,6 +108,16 @@ async function withoutScript() {
   await plain.close();
 }
 
+async function signInLink() {
+  const visitor = await browser.newContext();
+  const tab = await visitor.newPage();
+  await tab.goto(new URL(`/sign-in#${process.env.TOKEN}`, base).href);
+  await tab.waitForURL((url) => url.hash === "");
+  await tab.getByRole("button", { name: "Sign in" }).click();
+  await tab.getByRole("button", { name: "Sign out" }).waitFor();
+  await visitor.close();
+}
+
 async function steer() {
   await go("/fleets/web-prod");
   check(await page.locator(".act").count() === 0, "readers have no buttons");
@@ -130,7 +140,7 @@ async function steer() {
 
 try {
   if (act === "live") await live();
-  else for (const part of [log, everywhere, withoutScript, steer]) await part();
+  else for (const part of [log, everywhere, withoutScript, signInLink, steer]) await part();
   if (wrong.length) throw new Error(wrong.join("\n"));
 } catch (error) {
   await shot(`failed-${act}`).catch(() => {});

@@ -49,7 +49,7 @@ pub fn run(oast: &Path, log: &Path) -> Result<TestCounts> {
     }
     command
         .arg(&binary)
-        .args(["quickstart", "--exit"])
+        .args(["quickstart", "--exit", "--verbose"])
         .current_dir(&stage.folder);
     let ended = process::run(&mut command, log, LIMIT, CpuPriority::Normal)?;
     let left = leftovers(&stage.folder);
