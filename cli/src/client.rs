@@ -358,7 +358,7 @@ impl MemberFailures {
             .cloned();
         let mut message = match &said {
             Some(said) => said.message().to_owned(),
-            None => "no member of the farm answers".to_owned(),
+            None => "no member of the farm responded".to_owned(),
         };
         for (place, status) in &self.by_place {
             let address = addresses.get(*place).map_or("", String::as_str);

@@ -23,22 +23,22 @@ const KEEP_ALIVE: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No address was given.
-    #[error("no address of a member is known: use a context, --addr or OAST_ADDR")]
+    #[error("no farm is configured: use a context, --addr or OAST_ADDR")]
     NoAddress,
     /// An address is invalid.
-    #[error("`{0}` is no address of a member: write host:port or https://host:port")]
+    #[error("`{0}` is not a member address: use host:port or https://host:port")]
     Address(String),
     /// The token would be sent unencrypted.
-    #[error("refusing to speak to {0} in the clear: a token would travel with it; write https://")]
+    #[error("refusing to send a token to {0} without encryption; use https://")]
     Clear(String),
     /// The farm's saved CA certificate is unusable.
-    #[error("the authority of the farm {0}")]
+    #[error("the farm's CA file {0}")]
     Authority(&'static str),
     /// No trusted CA is available.
     #[error(transparent)]
     Trust(DialError),
     /// The token is malformed.
-    #[error("the token holds characters that no token has")]
+    #[error("the token contains invalid characters")]
     Token,
 }
 
@@ -53,7 +53,7 @@ impl TlsTrust {
     pub fn trusting(pem: &str) -> Result<TlsTrust, ClientError> {
         let bundle = PemBundle::parse(pem.as_bytes()).map_err(ClientError::Authority)?;
         if bundle.chain.is_empty() {
-            return Err(ClientError::Authority("holds no certificate"));
+            return Err(ClientError::Authority("contains no certificate"));
         }
         Ok(TlsTrust {
             authorities: bundle.chain,

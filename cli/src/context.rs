@@ -244,7 +244,7 @@ impl ConnectArgs {
             None => {
                 let known: Vec<&str> = file.contexts.keys().map(String::as_str).collect();
                 bail!(
-                    "there is no context `{name}`; known are: {}",
+                    "there is no context `{name}`; the saved contexts are: {}",
                     known.join(", ")
                 )
             }
@@ -403,7 +403,7 @@ pub fn authority(file: &Path) -> anyhow::Result<String> {
     let bundle = PemBundle::read(file)?;
     if bundle.chain.is_empty() {
         bail!(
-            "{} holds no certificate: ca.pem of a member is what is needed",
+            "{} contains no certificate; use a member's ca.pem",
             file.display()
         );
     }
@@ -462,18 +462,17 @@ pub fn path() -> anyhow::Result<PathBuf> {
     match process_env("HOME").filter(|home| !home.is_empty()) {
         Some(home) => Ok(Path::new(&home).join(".config/oast/config.toml")),
         None => {
-            bail!("neither HOME nor XDG_CONFIG_HOME is set: say where with --addr and OAST_TOKEN")
+            bail!("neither HOME nor XDG_CONFIG_HOME is set: use --addr and OAST_TOKEN instead")
         }
     }
 }
 
 fn read(path: &Path) -> anyhow::Result<ContextsFile> {
     match fs::read_to_string(path) {
-        Ok(text) => {
-            toml::from_str(&text).with_context(|| format!("read contexts from {}", path.display()))
-        }
+        Ok(text) => toml::from_str(&text)
+            .with_context(|| format!("cannot read contexts from {}", path.display())),
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => Ok(ContextsFile::default()),
-        Err(err) => Err(err).with_context(|| format!("read {}", path.display())),
+        Err(err) => Err(err).with_context(|| format!("cannot read {}", path.display())),
     }
 }
 
@@ -488,18 +487,18 @@ fn write_text(path: &Path, text: &str) -> anyhow::Result<()> {
         .recursive(true)
         .mode(0o700)
         .create(folder)
-        .with_context(|| format!("make {}", folder.display()))?;
+        .with_context(|| format!("cannot create {}", folder.display()))?;
     let draft = folder.join(format!(".config-{:016x}", random::number()));
     let mut out = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(&draft)
-        .with_context(|| format!("write {}", draft.display()))?;
+        .with_context(|| format!("cannot write {}", draft.display()))?;
     out.write_all(text.as_bytes())?;
     // The file may hold the only copy of a token.
     out.sync_all()?;
-    fs::rename(&draft, path).with_context(|| format!("write {}", path.display()))
+    fs::rename(&draft, path).with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ pub fn coordinator(config: Option<&Path>) -> anyhow::Result<()> {
     let clock = SystemClock::shared();
     let vaults = config.key_vaults.iter().map(|vault| {
         let keeper = oast_azure_farm::vault::open(&vault.url, &vault.azure, &clock);
-        let keeper = keeper.with_context(|| format!("use the key vault {}", vault.url))?;
+        let keeper = keeper.with_context(|| format!("cannot use the key vault {}", vault.url))?;
         Ok(TeamVault::new(vault, Arc::new(KeyVault(keeper))))
     });
     let vaults = vaults.collect::<anyhow::Result<Vec<TeamVault>>>()?;
@@ -90,7 +90,7 @@ pub fn coordinator(config: Option<&Path>) -> anyhow::Result<()> {
             exports,
         )
         .await
-        .context("run the member")
+        .context("cannot run the member")
     })
 }
 
@@ -105,7 +105,7 @@ fn export_destinations(
         destinations.push((ExportTarget::LogAnalytics, Arc::new(tables)));
     }
     if let Some(address) = &config.traces {
-        let collector = TraceCollector::new(address).context("use `[export]`")?;
+        let collector = TraceCollector::new(address).context("cannot use `[export]`")?;
         destinations.push((ExportTarget::Traces, Arc::new(collector)));
     }
     Ok(destinations)
@@ -151,7 +151,9 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
     daemon(|tasks| async move {
         let process = process(ProcessRole::Worker, &tasks);
         if let Some(join) = join {
-            join.run(&process.clock).await.context("join the farm")?;
+            join.run(&process.clock)
+                .await
+                .context("cannot join the farm")?;
             info!(worker_id = config.name, "Joined the farm.");
         }
         let reaching = process.clone();
@@ -164,7 +166,7 @@ pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
         };
         oast_worker::run(config, build_info(), azure, Some(guest_daemon), &process)
             .await
-            .context("run the worker")
+            .context("cannot run the worker")
     })
 }
 
@@ -176,7 +178,7 @@ fn join(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Option<Join
     };
     let Some(tls) = &config.tls else {
         bail!(
-            "a worker that joins needs a folder for its certificate: --tls-dir, or [tls] dir in its configuration"
+            "a worker that joins needs a directory for its certificate: set --tls-dir, or [tls] dir in its configuration"
         );
     };
     let folder = tls.dir.clone().into_std_path_buf();
@@ -214,7 +216,7 @@ pub fn local_cloud(config: Option<&Path>) -> anyhow::Result<()> {
         let open = Box::new(move |url: &str| accounts.open(url).map_err(|err| err.0));
         oast_local_cloud::run(&config, &exe, open, &process)
             .await
-            .context("run the local cloud")
+            .context("cannot run the local cloud")
     })
 }
 
@@ -224,7 +226,7 @@ pub fn ship(args: &crate::command::ship::Args) -> anyhow::Result<()> {
     daemon(|tasks| async move {
         let client = args.client()?;
         tokio::select! {
-            ended = crate::command::ship::run(config, client) => ended.context("ship records"),
+            ended = crate::command::ship::run(config, client) => ended.context("cannot ship records"),
             () = tasks.cancelled().cancelled_owned() => Ok(()),
         }
     })

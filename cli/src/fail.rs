@@ -101,16 +101,14 @@ fn show(err: &anyhow::Error) -> Option<ErrorOutput> {
     if let Some(client) = err.downcast_ref::<ClientError>() {
         let hint = match client {
             ClientError::NoAddress => {
-                "`oast quickstart` starts a farm and remembers it; `oast context list` shows the known ones"
+                "`oast quickstart` starts a farm and saves its context; `oast context list` shows the saved contexts"
             }
-            ClientError::Address(_) => "such as --addr 127.0.0.1:7443",
-            ClientError::Clear(_) => "such as --addr https://m1.example:7443 --ca ca.pem",
+            ClientError::Address(_) => "for example: --addr 127.0.0.1:7443",
+            ClientError::Clear(_) => "for example: --addr https://m1.example:7443 --ca ca.pem",
             ClientError::Authority(_) | ClientError::Trust(_) => {
-                "`oast context set NAME --addr ADDRESS --ca FILE` keeps it; FILE is the ca.pem of a member"
+                "`oast context set NAME --addr ADDRESS --ca FILE` saves the CA; FILE is a member's ca.pem"
             }
-            ClientError::Token => {
-                "OAST_TOKEN or the context's token was copied with something else"
-            }
+            ClientError::Token => "check OAST_TOKEN or the context's token for extra characters",
         };
         return Some(ErrorOutput {
             exit: ProcessExit::Usage,
@@ -131,10 +129,10 @@ fn of_status(status: &Status) -> ErrorOutput {
     let reason = status.get_details_error_info().map(|info| info.reason);
     let message = match (status.code(), reason.is_some()) {
         (Code::Unavailable, false) => {
-            format!("no member of the farm answers: {}", plain(&cause(status)))
+            format!("no member of the farm responded: {}", plain(&cause(status)))
         }
-        (Code::DeadlineExceeded, false) => "no member of the farm answers in time".to_owned(),
-        _ if status.message().is_empty() => format!("the farm answered `{}`", status.code()),
+        (Code::DeadlineExceeded, false) => "no member of the farm responded in time".to_owned(),
+        _ if status.message().is_empty() => format!("the farm returned `{}`", status.code()),
         _ => plain(status.message()),
     };
     ErrorOutput {
@@ -180,12 +178,12 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "is the farm running? `oast context show` shows its addresses; check `systemctl status oast-coordinator` on those hosts"
         }
         (Code::Unauthenticated, _) => {
-            "a token comes from OAST_TOKEN or the context: `oast context list` shows the known farms"
+            "a token comes from OAST_TOKEN or the context: `oast context list` shows the saved contexts"
         }
         (Code::PermissionDenied, Some("POLICY")) => {
             "`oast fleet show FLEET` lists the policy; a team administrator can add --override-policy REASON"
         }
-        (Code::PermissionDenied, _) => "`oast whoami` shows who you are to the farm",
+        (Code::PermissionDenied, _) => "`oast whoami` shows your identity and role",
         (Code::NotFound, _) if message.contains("no run ") => "`oast run list` shows the runs",
         (Code::NotFound, _) if message.contains("no image ") => {
             "`oast image list` shows the images"
@@ -205,7 +203,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::NotFound, _)
             if message.contains("no team ") || message.contains("no repository ") =>
         {
-            "`oast resource list` shows what there is; `oast apply -f FILE` makes it"
+            "`oast resource list` shows the resources; `oast apply -f FILE` creates one"
         }
         (Code::FailedPrecondition, _) if message.contains("is barred there") => {
             "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
@@ -220,16 +218,14 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "it was modified concurrently: run the command again to see the new state"
         }
         (Code::Unknown, Some("OUTCOME_UNKNOWN")) => {
-            "the farm lost its leader while it answered: look before you try again"
+            "the farm lost its leader during the request: check whether it took effect before you retry"
         }
-        (Code::ResourceExhausted, Some("OVERLOADED")) => "the same command again in a moment",
-        (Code::ResourceExhausted, Some("NO_SPACE")) => {
-            "free disk where the members keep their artifacts"
-        }
+        (Code::ResourceExhausted, Some("OVERLOADED")) => "try again in a moment",
+        (Code::ResourceExhausted, Some("NO_SPACE")) => "free up space in the artifact store",
         (Code::Unimplemented, _) => {
-            "the members are of another version: `oast version` and `oast whoami` show both"
+            "the members run another version: `oast version` and `oast whoami` show both"
         }
-        (Code::Internal, _) => "the member's own log says more",
+        (Code::Internal, _) => "see the member's log for details",
         _ => return None,
     })
 }

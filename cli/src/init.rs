@@ -108,7 +108,7 @@ fn default_team() -> anyhow::Result<TeamName> {
     let team = ConnectArgs::default().team().ok().flatten();
     let team = team.as_deref().unwrap_or("demo");
     TeamName::new(team)
-        .with_context(|| format!("use the default team `{team}`; --team sets another"))
+        .with_context(|| format!("cannot use the default team `{team}`; --team sets another"))
 }
 
 fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
@@ -144,7 +144,7 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     });
     if let Some(template) = &args.from_packer {
         let next = format!(
-            "Next: `oast packer explain {}` says what each of its steps is here.",
+            "Next: `oast packer explain {}` shows how its steps are translated.",
             template.display()
         );
         return Ok(InitDraft {
@@ -175,7 +175,7 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     }
     let farm_url = ConnectArgs::default().first_url();
     advice.push(next_steps(&target, farm_url.as_deref(), &run_arguments));
-    let serves = |_| format!("The service then answers at http://{}/.", args.listen);
+    let serves = |_| format!("The service is then available at http://{}/.", args.listen);
     advice.extend(recipe.port.map(serves));
     Ok(InitDraft {
         pipeline: documents::pipeline(&target, &recipe),
@@ -205,7 +205,7 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
     let folder = args
         .folder
         .canonicalize()
-        .with_context(|| format!("open the folder {}", args.folder.display()))?;
+        .with_context(|| format!("cannot open the directory {}", args.folder.display()))?;
     let mut draft = draft(args, &folder)?;
     // A fleet for our pipeline would not suit the user's own.
     if compare(&folder.join(PIPELINE_PATH), &draft.pipeline) == Some(FileOutcome::Different("")) {
@@ -252,14 +252,16 @@ fn write_all(args: &Args) -> anyhow::Result<InitReport> {
     let hint = "it must declare the fleet in the pipeline's `rollout`";
     files.extend(draft.farm.map(|farm| (FARM_PATH, farm, hint)));
     // Write the pipeline last, so that if it exists, every file that it refers to exists too.
-    files.push((PIPELINE_PATH, draft.pipeline, "it is yours"));
+    files.push((PIPELINE_PATH, draft.pipeline, "it already exists"));
     let mut outcomes = Vec::new();
     for (file, content, hint) in files {
         let outcome = write(&folder.join(file), &content);
-        outcomes.push(match outcome.with_context(|| format!("write {file}"))? {
-            FileOutcome::Different(_) => (file, FileOutcome::Different(hint)),
-            outcome => (file, outcome),
-        });
+        outcomes.push(
+            match outcome.with_context(|| format!("cannot write {file}"))? {
+                FileOutcome::Different(_) => (file, FileOutcome::Different(hint)),
+                outcome => (file, outcome),
+            },
+        );
     }
     Ok(InitReport {
         files: outcomes,

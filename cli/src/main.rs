@@ -50,9 +50,9 @@ Oast bakes machine images from Git and rolls them out.
   oast status                  show where your commit is deployed
   oast watch                   follow the newest run
   oast fleet show FLEET        show what each instance runs
-  oast rollout rollback FLEET  roll back to the last good version
+  oast rollout rollback FLEET  roll back to the last stable version
 
-Everything else: oast --help
+For all commands, run `oast --help`.
 ";
 
 /// A build farm that bakes virtual-machine images and rolls them out

@@ -34,7 +34,7 @@ pub enum OutputFormat {
     Yaml,
     /// One JSON value per line, for each list item or watch event.
     Jsonl,
-    /// Only names or ids, one per line.
+    /// Only names or IDs, one per line.
     Name,
 }
 
@@ -265,7 +265,7 @@ pub fn confirm(question: &str, yes: bool) -> anyhow::Result<bool> {
         return Err(CliError::usage(format!(
             "cannot ask for confirmation without a terminal: {question}"
         ))
-        .hint("--yes says so beforehand")
+        .hint("add --yes to confirm")
         .into());
     };
     if !yes {

@@ -100,7 +100,7 @@ pub struct QuickstartArgs {
 
 /// Runs the demo and returns whether it succeeded.
 pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
-    let exe = std::env::current_exe().context("find this program's own file")?;
+    let exe = std::env::current_exe().context("cannot find the path of this program")?;
     if args.clean {
         return clean(args, &exe).map(|()| true);
     }
@@ -124,7 +124,10 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
 /// can delete.
 fn clean(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
     if !args.data.exists() {
-        note(format!("There is nothing at {}.", args.data.display()));
+        note(format!(
+            "There is no quickstart data at {}.",
+            args.data.display()
+        ));
         return Ok(());
     }
     let root = args.data.canonicalize()?;
@@ -135,7 +138,7 @@ fn clean(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
         .args(["internal", "farm-remove"])
         .arg(&root)
         .status()
-        .context("start this program again")?;
+        .context("cannot start this program again")?;
     if !status.success() {
         bail!("{} could not be removed completely", root.display());
     }
@@ -143,9 +146,7 @@ fn clean(args: &QuickstartArgs, exe: &std::path::Path) -> anyhow::Result<()> {
     // A farm that never started has no token.
     if let Ok(token) = token {
         for name in context::remove_contexts_with_token(&token)? {
-            note(format!(
-                "Context {name} was this farm's and is removed, too."
-            ));
+            note(format!("Removed its context, {name}."));
         }
     }
     Ok(())
@@ -159,12 +160,13 @@ async fn quickstart(
     let ui = DemoUi::new(args.verbose);
     let clock = SystemClock;
     let begun = clock.monotonic();
-    std::fs::create_dir_all(&args.data).with_context(|| format!("make {}", args.data.display()))?;
+    std::fs::create_dir_all(&args.data)
+        .with_context(|| format!("cannot create {}", args.data.display()))?;
     let root = args.data.canonicalize()?;
     // Overlay options are separated by commas and colons.
     if root.display().to_string().contains([',', ':', '\\', '"']) {
         bail!(
-            "{} holds a character that overlay mounts cannot take: use another --data-dir",
+            "{} contains a character that overlay mounts do not allow: use another --data-dir",
             root.display()
         );
     }
@@ -172,7 +174,7 @@ async fn quickstart(
     let layout = QuickstartLayout::new(root, exe.clone(), args.port_base, args.cache);
     layout.check_ports()?;
     layout.check_permits(&args.permit)?;
-    let waiting = ui.wait("looking whether this machine can do it");
+    let waiting = ui.wait("checking this machine");
     let request = preflight::PreflightRequest {
         data: layout.root().to_owned(),
         free_bytes: DISK_NEEDED,
@@ -189,11 +191,11 @@ async fn quickstart(
         }
     }
     if !preflight::allows(&findings) {
-        bail!("this machine cannot run the farm as it is: `oast doctor` shows every check");
+        bail!("this machine cannot run the farm: `oast doctor` shows every check");
     }
     let counter = StepCounter::start(tasks)
         .await
-        .context("listen for the steps")?;
+        .context("cannot listen for the steps")?;
     layout.prepare(counter.address(), &args.permit, &args.registry_mirror)?;
     let waiting = ui.wait("starting three members, the local cloud and two workers");
     let (farm, events) = FarmNamespace::start(FarmSpec {
@@ -275,7 +277,7 @@ async fn run_until_exit(
                 Ok(Some(FarmEvent::Started { name, .. })) => supervisor.started(&name, clock.monotonic()),
                 Ok(Some(FarmEvent::NotStarted { name, fault })) if is_up() => {
                     supervisor.ended(&name, clock.monotonic());
-                    ui.print_line(format!("{name} could not be started: {fault}. It is tried again."));
+                    ui.print_line(format!("{name} could not be started: {fault}. Retrying."));
                 }
                 Ok(Some(FarmEvent::NotStarted { name, fault })) => {
                     break Err(anyhow::anyhow!("{name} could not be started: {fault}"));
@@ -285,21 +287,21 @@ async fn run_until_exit(
                     let log = layout.log(&name);
                     if !is_up() {
                         break Err(anyhow::anyhow!(
-                            "{name} {how}; the end of {}:\n{}",
+                            "{name} {how}; the last lines of {} are:\n{}",
                             log.display(),
                             tail(&log, LOG_LINES)
                         ));
                     }
                     if let Some(pause) = supervisor.ended(&name, clock.monotonic()) {
                         ui.print_line(format!(
-                            "{name} {how} and is started again in {} s. Its log: {}",
+                            "{name} {how} and restarts in {} s. See {}",
                             pause.as_secs(),
                             log.display()
                         ));
                     }
                 }
                 Ok(Some(FarmEvent::Ready { .. } | FarmEvent::Failed(_))) => {}
-                Ok(None) => break Err(anyhow::anyhow!("the farm's processes are gone")),
+                Ok(None) => break Err(anyhow::anyhow!("the farm's processes have exited")),
                 Err(err) => break Err(err.into()),
             },
             () = until(supervisor.next()) => {
@@ -332,15 +334,15 @@ async fn run_until_exit(
     let ended = timeout(&SystemClock, GRACE * 3, events.finish()).await;
     drop(waiting);
     let good = outcome?;
-    ended.context("end the farm")??;
+    ended.context("cannot stop the farm")??;
     Ok(good)
 }
 
 /// Describes how a process ended.
 fn describe_exit(code: Option<i32>, signal: Option<i32>) -> String {
     match (code, signal) {
-        (Some(code), _) => format!("ended with status {code}"),
-        (None, Some(signal)) => format!("was ended by signal {signal}"),
+        (Some(code), _) => format!("exited with status {code}"),
+        (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => "ended".to_owned(),
     }
 }
@@ -374,7 +376,7 @@ async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<Fa
                 async move { member.resources().apply_resource(request).await }
             })
             .await
-            .context("apply the example's resources")?;
+            .context("cannot apply the example's resources")?;
     }
     user_token(layout, &client).await?;
     Ok(client)
@@ -398,7 +400,7 @@ async fn prepare_demo(
         .collect();
     let repository = DemoRepository::open(&layout.repository(), remotes, &you).await?;
     let last = example::version(repository.folder());
-    example::write(repository.folder()).context("write the example")?;
+    example::write(repository.folder()).context("cannot write the example")?;
     let ended = tasks.cancelled().child_token();
     let observer = VersionObserver::start(ended.clone(), tasks);
     let fleet = follow_fleet(&client, &observer, tasks);
@@ -442,11 +444,11 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
         let error = match timeout(&clock, Duration::from_secs(2), asked).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) if crate::client::is_retryable(&status) => status.to_string(),
-            Ok(Err(status)) => return Err(status).context("give the farm its name"),
+            Ok(Err(status)) => return Err(status).context("cannot initialize the farm"),
             Err(late) => late.to_string(),
         };
         if clock.monotonic() > end {
-            bail!("the farm did not come up within {START_DEADLINE:?}: {error}");
+            bail!("the farm did not start within {START_DEADLINE:?}: {error}");
         }
         client.fail_over();
         clock.sleep(LOOK).await;
@@ -491,7 +493,7 @@ async fn create_admin_token(
             async move { member.operator().create_token(request).await }
         })
         .await
-        .context("create a token")?;
+        .context("cannot create a token")?;
     Ok(Secret::new(created.token))
 }
 

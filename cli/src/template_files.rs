@@ -33,8 +33,8 @@ impl LocalFiles {
     pub fn for_template(path: &Path) -> anyhow::Result<(LocalFiles, String)> {
         let full = path
             .canonicalize()
-            .with_context(|| format!("open the template {}", path.display()))?;
-        let here = std::env::current_dir().context("find the working folder")?;
+            .with_context(|| format!("cannot open the template {}", path.display()))?;
+        let here = std::env::current_dir().context("cannot find the working directory")?;
         let here = here.canonicalize().unwrap_or(here);
         let mut above = full.ancestors().skip(1);
         let top = if full.starts_with(&here) {
@@ -48,12 +48,12 @@ impl LocalFiles {
             };
             match repository.or(own) {
                 Some(folder) => folder.to_owned(),
-                None => bail!("{} stands in no folder", path.display()),
+                None => bail!("{} has no parent directory", path.display()),
             }
         };
         let inner = full.strip_prefix(&top).unwrap_or(&full);
         let Some(inner) = inner.to_str().and_then(normalize_path) else {
-            bail!("the path {} is no text", path.display());
+            bail!("the path {} is not valid UTF-8", path.display());
         };
         Ok((LocalFiles::below_top(top), inner))
     }

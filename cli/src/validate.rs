@@ -133,11 +133,11 @@ fn check(path: &Path) -> ValidationReport {
             let other = path.with_extension("yml");
             let hint = match error.kind() {
                 std::io::ErrorKind::NotFound if other != path && other.exists() => Some(format!(
-                    "there is {}: name it, or rename it",
+                    "found {}: pass its name, or rename it",
                     other.display()
                 )),
                 std::io::ErrorKind::NotFound => {
-                    Some("`oast init` writes a first pipeline".to_owned())
+                    Some("create a pipeline with `oast init`".to_owned())
                 }
                 _ => None,
             };
@@ -292,7 +292,7 @@ fn draw(reports: &[ValidationReport], theme: GraphicalTheme) -> anyhow::Result<S
     );
     let files = plural(reports.len(), "file");
     let line = if errors + warnings == 0 {
-        format!("{files} checked, nothing wrong\n")
+        format!("{files} checked, no problems found\n")
     } else {
         let all = problems(reports).count();
         let more = if all > DRAWN_MAX {

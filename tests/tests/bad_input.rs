@@ -60,7 +60,7 @@ fn without_a_farm_the_commands_say_how_to_name_one() -> Result<()> {
     let nobody = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
     let cli = cli.env("OAST_ADDR", &nobody).env("OAST_TOKEN", "x");
     cli.run(&["list", "runs"])?
-        .failed(3, &["no member of the farm answers"])
+        .failed(3, &["no member of the farm responded"])
 }
 
 #[test]

@@ -221,7 +221,7 @@ async fn a_released_repository_is_in_an_audit_log_that_verifies_against_its_expo
     cli.good(&verify)?;
     let edited = std::fs::read_to_string(&export)?.replace("released", "kept");
     std::fs::write(&export, edited)?;
-    cli.run(&verify)?.failed(1, &["is not the exported one"])?;
+    cli.run(&verify)?.failed(1, &["differs from the export"])?;
     farm.finish().await
 }
 

@@ -50,7 +50,7 @@ async fn a_restored_farm_has_what_was_saved_and_never_repeats_a_number() -> Resu
     );
     // A file is never replaced, and only an administrator gets one.
     cli.run(&["operator", "snapshot", "save", &file])?
-        .failed(64, &["exists already"])?;
+        .failed(64, &["already exists"])?;
     cli.clone()
         .env("OAST_TOKEN", farm.token("worker"))
         .run(&["operator", "snapshot", "save", &format!("{file}2")])?

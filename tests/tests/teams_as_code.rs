@@ -247,7 +247,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         root,
         "apply -f farm --prune --team ads --yes",
         1,
-        &["nothing of team `ads`"],
+        &["nothing for team `ads`"],
     )?;
     let by_default = lead.clone().env("OAST_TEAM", "shop");
     fails(

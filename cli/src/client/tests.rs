@@ -85,7 +85,7 @@ async fn when_nobody_answers_each_address_is_told_with_its_reason_and_soon() {
     assert_eq!(fault::reason(&status).as_deref(), Some(NO_MEMBER));
     assert_eq!(
         status.message(),
-        "no member of the farm answers\n  127.0.0.1:0: refused\n  127.0.0.1:1: no route"
+        "no member of the farm responded\n  127.0.0.1:0: refused\n  127.0.0.1:1: no route"
     );
     assert!(took >= SILENCE && took < RETRY.within, "{took:?}");
     assert!(asked.len() < 40, "{}", asked.len());

@@ -38,7 +38,7 @@ pub struct Args {
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
-    /// Keep changed settings of fleets for their next version, instead of rolling them out
+    /// Hold changed fleet settings until the next version, instead of rolling them out
     #[arg(long)]
     hold: bool,
     /// Wait until the fleets run these settings, and fail if one does not
@@ -187,7 +187,7 @@ async fn apply(
                 if !now.rollout.is_empty() && !args.wait {
                     let id = &now.rollout;
                     note(format!(
-                        "Rollout {id} brings its settings. Follow it: oast watch {id}"
+                        "Rollout {id} deploys its settings. To follow it: oast watch {id}"
                     ));
                 }
                 done.push(now);
@@ -350,13 +350,13 @@ async fn request_apply(
         match status.code() {
             // The resource passed local validation, so the farm has different rules.
             tonic::Code::InvalidArgument => CliError::failed(format!(
-                "the farm does not take {named}: {}",
+                "the farm rejected {named}: {}",
                 plain(status.message())
             ))
-            .hint("is the farm of an older version? `oast version`, `oast whoami`")
+            .hint("the farm may run an older version; compare `oast version` with `oast whoami`")
             .into(),
             tonic::Code::Aborted => CliError::failed(format!("{named} was modified concurrently"))
-                .hint("the same command again shows the difference to what it is now")
+                .hint("run the command again to see the difference from its current state")
                 .into(),
             _ => anyhow::Error::new(status).context(named),
         }

@@ -71,7 +71,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let mut out: Box<dyn Write> = match file {
                 Some(file) => {
                     let made = fs::File::create(file);
-                    Box::new(made.with_context(|| format!("write {}", file.display()))?)
+                    Box::new(made.with_context(|| format!("cannot write {}", file.display()))?)
                 }
                 None => Box::new(io::stdout().lock()),
             };
@@ -132,8 +132,9 @@ fn verify(
     export: Option<&Path>,
     key: Option<&Path>,
 ) -> anyhow::Result<ProcessExit> {
-    let read =
-        |path: &Path| fs::read_to_string(path).with_context(|| format!("read {}", path.display()));
+    let read = |path: &Path| {
+        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    };
     let mut kept = export.map(read).transpose()?;
     if let Some(path) = export.filter(|_| kept.as_ref().is_some_and(|text| text.trim().is_empty()))
     {
@@ -180,7 +181,7 @@ fn verify(
                     let before = parse_exported_record(line)?;
                     if before != record {
                         return Err(tampering_error(&format!(
-                            "record {} is not the exported one",
+                            "record {} differs from the export",
                             before.number
                         )));
                     }
@@ -193,13 +194,13 @@ fn verify(
         if let Some(line) = kept.next() {
             let gone = parse_exported_record(line)?;
             return Err(tampering_error(&format!(
-                "record {} and all after it are gone",
+                "record {} and all later records are missing",
                 gone.number
             )));
         }
         let AuditVerifier { chain } = judge;
         if !chain.is_complete() {
-            let why = format!("the records before {} are gone", chain.first);
+            let why = format!("the records before {} are missing", chain.first);
             return Err(tampering_error(&why));
         }
         let unsigned = chain.last - chain.signed.min(chain.last);
@@ -210,7 +211,7 @@ fn verify(
                 last + 1 - chain.first,
                 match chain.first {
                     1 => String::new(),
-                    first => format!("; those before {first} are older than the farm keeps them"),
+                    first => format!("; records before {first} have expired"),
                 }
             ),
         });
@@ -219,7 +220,7 @@ fn verify(
 }
 
 fn parse_exported_record(line: &str) -> anyhow::Result<AuditRecord> {
-    serde_json::from_str(line).context("the export holds a line that is no record")
+    serde_json::from_str(line).context("the export contains a line that is not a record")
 }
 
 fn tampering_error(why: &str) -> anyhow::Error {
@@ -284,7 +285,7 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
         args.output.list(
             &changes,
             |change| &change.object,
-            "Nothing was changed yet, or not since the farm is at cluster version 3.",
+            "The audit log is empty. It records changes from cluster version 3 on.",
             |changes| {
                 let rows = changes.iter().map(|change| {
                     let team = match change.team.as_str() {
@@ -302,7 +303,7 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
                         }),
                     ]
                 });
-                table(["WHEN", "WHO", "WHAT", "TEAM", "WHY"], rows)
+                table(["TIME", "USER", "ACTION", "TEAM", "REASON"], rows)
             },
         )?;
         Ok(ProcessExit::Ok)

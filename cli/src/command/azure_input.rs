@@ -15,8 +15,8 @@ use crate::fail::CliError;
 pub fn table(path: &Path) -> anyhow::Result<Value> {
     let config: WorkerConfig = load(Some(path), &oast_worker::config::ENV, &process_env)?;
     let missing = || {
-        CliError::usage(format!("{} has no table [azure]", path.display()))
-            .hint("docs/azure.md shows one")
+        CliError::usage(format!("{} has no [azure] table", path.display()))
+            .hint("see docs/azure.md for an example")
     };
     Ok(config.azure.ok_or_else(missing)?)
 }
@@ -24,7 +24,7 @@ pub fn table(path: &Path) -> anyhow::Result<Value> {
 /// Parses a YAML file and prints its diagnostics.
 pub fn document<T>(path: &Path, parse: fn(&str, &str) -> CheckedDocument<T>) -> anyhow::Result<T> {
     let name = path.display().to_string();
-    let text = crate::validate::read(path).with_context(|| format!("read {name}"))?;
+    let text = crate::validate::read(path).with_context(|| format!("cannot read {name}"))?;
     let found = parse(&name, &text);
     crate::validate::print_problems(&name, &text, found.problems)?;
     Ok(found

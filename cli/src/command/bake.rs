@@ -35,7 +35,7 @@ pub struct Args {
 enum BakeCommand {
     /// Show which steps were cached and, for each miss, which part of the cache key changed
     Explain {
-        /// Run id, such as r-42
+        /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
         /// Run to compare with [default: the pipeline's previous run that reached its steps]
@@ -51,7 +51,7 @@ enum BakeCommand {
         after_help = "The shell runs on any worker while the layers are stored. Changes are discarded; output is saved with the run's logs.\nIt has the step's variables, directory, user and network, but no secrets or cached directories."
     )]
     Shell {
-        /// Run id, such as r-42
+        /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
         /// Step title, part of a title, or number from `oast run show` [default: the failed step]
@@ -110,8 +110,8 @@ fn run_explain(
         let keys = read(&client, &id).await?;
         if keys.steps.is_empty() {
             return Err(
-                CliError::failed(format!("run {id} did not come to its steps"))
-                    .hint(format!("`oast run show {id}` says why"))
+                CliError::failed(format!("run {id} did not reach its bake steps"))
+                    .hint(format!("`oast run show {id}` shows the reason"))
                     .into(),
             );
         }
@@ -231,15 +231,11 @@ fn explain(run: &v1::BakeKeys, before: Option<&v1::BakeKeys>) -> CacheExplanatio
         } else if run.is_setting(place) {
             (
                 CacheOutcome::Sets,
-                "it sets something for the steps behind it".to_owned(),
+                "it only configures later steps".to_owned(),
                 Vec::new(),
             )
         } else if step.cached {
-            (
-                CacheOutcome::Hit,
-                "the farm had a layer with this key".to_owned(),
-                Vec::new(),
-            )
+            (CacheOutcome::Hit, "cached".to_owned(), Vec::new())
         } else {
             let (why, changed) = run.explain_miss(place, before);
             let changed = changed

@@ -106,7 +106,7 @@ impl ChangeOutput {
             }
             if status.code() == Code::OutOfRange {
                 return CliError::failed(plain(status.message()))
-                    .hint("`oast run list` shows the current state; `oast watch --all` follows from now on")
+                    .hint("`oast run list` shows the current state; `oast watch --all` follows new changes")
                     .into();
             }
             // An error from the member is final, but a connection error may be transient.
@@ -132,7 +132,10 @@ impl ChangeOutput {
                 return Ok(());
             };
             if first && self.at == 0 && self.output.is_text() {
-                note(format!("Changes after {}; Ctrl-C ends it.", message.seq));
+                note(format!(
+                    "Following changes after {}. Press Ctrl-C to stop.",
+                    message.seq
+                ));
             }
             for change in message.changes {
                 if let Some(change) = ChangeJson::read(change) {

@@ -86,8 +86,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 .into_iter()
                 .map(ContextOutput::from)
                 .collect();
-            let empty =
-                "No farm is known: `oast quickstart` starts one, `oast context set` keeps one.";
+            let empty = "There are no contexts. Start a farm with `oast quickstart`, or save one with `oast context set`.";
             args.output.list(
                 &all,
                 |shown| &shown.name,
@@ -109,7 +108,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             if !select(name)? {
                 return Err(unknown_context_error(name));
             }
-            note(format!("Commands talk to {name} from now on."));
+            note(format!("Switched to context {name}."));
         }
         ContextCommand::Show { name } => {
             let all = saved_contexts()?;
@@ -120,8 +119,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let Some(found) = all.into_iter().find(wanted) else {
                 return Err(match name {
                     Some(name) => unknown_context_error(name),
-                    None => CliError::new(ProcessExit::NotFound, "no context is chosen")
-                        .hint("`oast context list` shows the known ones, `oast context use NAME` chooses")
+                    None => CliError::new(ProcessExit::NotFound, "no context is selected")
+                        .hint("`oast context list` shows the saved contexts, and `oast context use NAME` selects one")
                         .into(),
                 });
             };
@@ -134,12 +133,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                     ("Team", shown.team.clone().unwrap_or_default()),
                     (
                         "Token",
-                        if shown.has_token { "kept" } else { "none" }.to_owned(),
+                        if shown.has_token { "saved" } else { "none" }.to_owned(),
                     ),
-                    (
-                        "Authority",
-                        if shown.has_ca { "kept" } else { "" }.to_owned(),
-                    ),
+                    ("CA", if shown.has_ca { "saved" } else { "" }.to_owned()),
                     ("File", file),
                 ])
             })?;
@@ -153,7 +149,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             // Validate the CA before prompting for the token.
             let ca = ca.as_deref().map(authority).transpose()?;
             if io::stdin().is_terminal() {
-                note("Type or paste the token, then Enter and Ctrl-D:");
+                note("Type or paste the token, then press Enter and Ctrl-D:");
             }
             let mut token = String::new();
             io::stdin()
@@ -162,13 +158,13 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 .read_to_string(&mut token)?;
             let token = token.trim();
             if token.is_empty() {
-                return Err(CliError::usage("no token came on standard input")
-                    .hint("an administrator makes one: oast operator token create NAME --role operator")
+                return Err(CliError::usage("standard input contains no token")
+                    .hint("an administrator can create one: oast operator token create NAME --role operator")
                     .into());
             }
             let token = Secret::new(token.to_owned());
             save_context(name, addr, &token, team.as_deref(), ca)?;
-            note(format!("Commands talk to {name} from now on."));
+            note(format!("Switched to context {name}."));
         }
     }
     Ok(ProcessExit::Ok)
@@ -179,6 +175,6 @@ fn unknown_context_error(name: &str) -> anyhow::Error {
         ProcessExit::NotFound,
         format!("there is no context `{name}`"),
     )
-    .hint("`oast context list` shows the known ones")
+    .hint("`oast context list` shows the saved contexts")
     .into()
 }

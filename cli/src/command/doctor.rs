@@ -105,8 +105,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     if args.output.is_text() {
         let good = match (&args.azure, &args.config) {
             (None, None) => "This machine can run a farm: oast quickstart",
-            (Some(_), _) => "A worker with this configuration can work on Azure.",
-            (None, Some(_)) => "This host has what its configuration needs.",
+            (Some(_), _) => "A worker with this configuration can use Azure.",
+            (None, Some(_)) => "This host meets the requirements of its configuration.",
         };
         args.output.one("", &(), || text(&findings, good))?;
     } else {
@@ -127,8 +127,8 @@ async fn azure(
 ) -> anyhow::Result<Vec<PreflightFinding>> {
     let config: WorkerConfig = load(Some(config), &oast_worker::config::ENV, &process_env)?;
     let Some(table) = &config.azure else {
-        let said = "the configuration has no table [azure]".to_owned();
-        let fix = "docs/azure.md shows one";
+        let said = "the configuration has no [azure] table".to_owned();
+        let fix = "see docs/azure.md for an example";
         return Ok(vec![finding(
             "configuration",
             PreflightOutcome::Failed,
@@ -150,7 +150,7 @@ async fn azure(
 async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
     let made = create_missing_dirs(data);
     if let Err((at, err)) = &made {
-        let fix = "choose a folder that you may write to with --data-dir DIR";
+        let fix = "choose a writable directory with --data-dir DIR";
         return Ok(vec![finding(
             "data folder",
             PreflightOutcome::Failed,
@@ -262,9 +262,9 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 PreflightOutcome::Limited
             };
             let fix =
-                "`oast quickstart` starts a farm; `oast context use NAME` chooses a known one";
+                "`oast quickstart` starts a farm; `oast context use NAME` selects a saved one";
             let why = if none {
-                "none is known yet".to_owned()
+                "none is configured".to_owned()
             } else {
                 format!("{err:#}")
             };
@@ -314,9 +314,9 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
         Err(status) => {
             let fix = match status.code() {
                 tonic::Code::Unauthenticated => {
-                    "choose a context with a good token, or set OAST_TOKEN"
+                    "select a context with a valid token, or set OAST_TOKEN"
                 }
-                _ => "`oast quickstart` starts a farm; `oast context use NAME` chooses another",
+                _ => "`oast quickstart` starts a farm; `oast context use NAME` selects another",
             };
             // The machine is fine; only the most recently used farm is unreachable.
             let why = format!("{members}: {}", plain(status.message()));
@@ -379,8 +379,13 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
         let owner = owner_of_hosted(all.iter(), repository.hosted()?)?;
         (*owner != repository.team).then(|| {
             let (name, url) = (&repository.name, &repository.url);
-            let found = format!("{name} of team {} names {url} of team {owner}", repository.team);
-            let fix = format!("give {name} an address of its own and `oast apply` it: until then nothing of it runs");
+            let found = format!(
+                "{name} of team {} names {url} of team {owner}",
+                repository.team
+            );
+            let fix = format!(
+                "give {name} its own URL and run `oast apply`; until then, it starts no runs"
+            );
             finding("repository", PreflightOutcome::Limited, found, Some(&fix))
         })
     });
@@ -444,8 +449,8 @@ fn text(findings: &[PreflightFinding], good: &str) -> String {
         .count();
     let verdict = match failed {
         0 => good.to_owned(),
-        1 => "1 thing is missing: see its fix above.".to_owned(),
-        many => format!("{many} things are missing: see their fixes above."),
+        1 => "1 check failed. See the fix above.".to_owned(),
+        many => format!("{many} checks failed. See the fixes above."),
     };
     let _ = writeln!(text, "\n{verdict}");
     text
@@ -473,7 +478,7 @@ mod tests {
         ];
         assert_eq!(
             plain(&text(&findings, "")),
-            "ok       git        git version 2\nFAILED   newuidmap  not found in PATH\n         fix: sudo apt install uidmap\n\n1 thing is missing: see its fix above.\n"
+            "ok       git        git version 2\nFAILED   newuidmap  not found in PATH\n         fix: sudo apt install uidmap\n\n1 check failed. See the fix above.\n"
         );
     }
 

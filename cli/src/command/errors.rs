@@ -90,7 +90,7 @@ fn find<'a>(all: &'a [ExplainedCode], code: &str) -> Result<&'a ExplainedCode, C
         let near = suggest::nearest(&wanted, all.iter().map(|one| one.code.as_str()));
         let hint = match near {
             Some(near) => format!("did you mean `{near}`?"),
-            None => "`oast errors list` shows all".to_owned(),
+            None => "`oast errors list` shows all codes".to_owned(),
         };
         CliError::new(ProcessExit::NotFound, format!("there is no code `{code}`")).hint(hint)
     })
@@ -131,7 +131,7 @@ fn sentence(cell: &str) -> String {
     }
 }
 
-/// What each exit code means
+/// Explain the exit codes
 #[derive(Debug, clap::Args)]
 pub struct ExitCodes {
     #[command(flatten)]

@@ -42,7 +42,7 @@ enum FleetCommand {
         #[arg(long)]
         web: bool,
     },
-    /// Show a fleet with a line for each instance
+    /// Show a fleet and its instances
     Show {
         /// Fleet name
         fleet: String,
@@ -63,7 +63,7 @@ enum FleetCommand {
     Delivery(delivery::DeliveryArgs),
     /// Show the unit states and last log lines that were stored from failed instances
     Evidence(evidence::EvidenceArgs),
-    /// Replace instances with new ones of the same version, within the budget
+    /// Replace instances with new ones of the same version, in batches
     Restart(restart::RestartArgs),
     /// Run a command once, in a temporary instance; exit with 1 unless it succeeds
     Run(commands::RunCommandArgs),
@@ -71,7 +71,7 @@ enum FleetCommand {
     Commands(commands::ListCommandsArgs),
     /// Stop a hook, job or manual command by deleting its instance
     Cancel(commands::CancelCommandArgs),
-    /// Roll the version that one fleet runs successfully out to another, after showing a plan
+    /// Deploy one fleet's stable version to another, after showing a plan
     Promote(promote::PromoteFleetArgs),
     /// Let a fleet manage an existing Azure scale set, after showing a plan
     Adopt(adopt::AdoptArgs),
@@ -130,7 +130,7 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
         })
         .await?;
     let fleets: Vec<_> = found.fleets.into_iter().map(json::Fleet::from).collect();
-    let empty = "There are no fleets yet: `oast apply -f FILE` makes one.";
+    let empty = "There are no fleets yet. Create one with `oast apply -f FILE`.";
     output.list(
         &fleets,
         |fleet| &fleet.name,
@@ -223,7 +223,7 @@ async fn watch(
                     text.push('\n');
                     each.one(name, &fleet, || text)?;
                 }
-                FollowEvent::Resumed => note("(going on with another member)"),
+                FollowEvent::Resumed => note("(reconnecting to another member)"),
                 FollowEvent::Run(_)
                 | FollowEvent::Rollout(_)
                 | FollowEvent::Lines(_)
@@ -373,7 +373,7 @@ fn detail(fleet: &json::Fleet) -> String {
         ("Size", scaling::size(fleet)),
         ("Target", label(&fleet.target, fleet.target_revision)),
         (
-            "Good",
+            "Stable",
             if fleet.good.is_empty() {
                 String::new()
             } else {
@@ -384,8 +384,8 @@ fn detail(fleet: &json::Fleet) -> String {
             "Rollback to",
             release::name(&fleet.previous_good, fleet.previous_revision),
         ),
-        ("Barred", fleet.barred.join(", ")),
-        ("Blocked", blocked_settings(fleet)),
+        ("Blocked", fleet.barred.join(", ")),
+        ("Blocked settings", blocked_settings(fleet)),
         ("Settings", unreleased_settings(fleet)),
         ("Secrets", outdated_secrets(fleet)),
         ("Rollout", rollout),
@@ -407,7 +407,7 @@ fn detail(fleet: &json::Fleet) -> String {
     text.push_str(&scaling::changes(fleet));
     if !fleet.observed {
         text.push_str(
-            "Its instances are not being observed: is a worker with its provider connected?\n",
+            "Its instances are not being observed. Check that a worker for its provider is connected.\n",
         );
         return text;
     }

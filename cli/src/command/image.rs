@@ -239,8 +239,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 // Report a mistyped name before writing anything.
                 let found = get(&client, version).await?;
                 if !revoked && let Some(why) = export::revocation_message(&found) {
-                    let hint =
-                        "--revoked exports it all the same; `oast image list` shows the others";
+                    let hint = "add --revoked to export it anyway; `oast image list` shows the other versions";
                     return Err(CliError::failed(why).hint(hint).into());
                 }
                 let planned = checksum.plan(&client, &found.version, *format, output, *force);
@@ -341,9 +340,9 @@ pub async fn list(
     }
     if images.is_empty() && !name.is_empty() {
         let fail = CliError::new(ProcessExit::NotFound, format!("there is no image `{name}`"));
-        return Err(fail.hint("`oast image list` shows all").into());
+        return Err(fail.hint("`oast image list` shows the images").into());
     }
-    let empty = "There are no images yet: `oast run` bakes one.";
+    let empty = "There are no images yet. Bake one with `oast run`.";
     output.list(
         &images,
         |image| &image.name,
@@ -395,7 +394,7 @@ pub async fn list(
             if hidden > 0 {
                 let _ = writeln!(
                     text,
-                    "and {} more: --all shows them",
+                    "and {} more; add --all to show them",
                     count(hidden, "older version")
                 );
             }
@@ -474,7 +473,7 @@ fn detail(version: &json::ImageVersion, packages: bool) -> String {
         ("Channels", version.channels.join(", ")),
         ("Azure", version.missing_replica.clone()),
         ("Base", version.base.clone()),
-        ("Made from", version.parents.join(", ")),
+        ("Built from", version.parents.join(", ")),
         ("Arch", version.arch.clone()),
         ("Disk", bytes(version.disk_size)),
         ("blake3", version.digest.clone()),

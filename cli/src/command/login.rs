@@ -94,7 +94,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         let left = span(signed_in.expires_at_ms.saturating_sub(now_ms()));
         note(format!(
-            "Signed in as {} for {left}. The token is kept in context {name}.",
+            "Signed in as {} for {left}. The token is saved in context {name}.",
             plain(&signed_in.name)
         ));
         for warning in &signed_in.warnings {
@@ -120,8 +120,8 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
         denied("--service-connection needs a job of Azure Pipelines")
             .hint("its agent sets SYSTEM_OIDCREQUESTURI")
     } else if job::is_ci(&process_env) {
-        denied("this CI job has no identity to show")
-            .hint("GitHub: `permissions: { id-token: write }`; GitLab: `id_tokens` with OAST_ID_TOKEN; a person: --person")
+        denied("this CI job has no identity token")
+            .hint("GitHub: `permissions: { id-token: write }`; GitLab: `id_tokens` with OAST_ID_TOKEN; to sign in as a user: --person")
     } else {
         return Ok(None);
     };
@@ -175,7 +175,7 @@ pub fn run_logout(args: &OutArgs) -> anyhow::Result<ProcessExit> {
         let contexts = remove_contexts_with_token(&token)?;
         note(match contexts.is_empty() {
             true => "Signed out.".to_owned(),
-            false => format!("Signed out; forgot context {}.", contexts.join(", ")),
+            false => format!("Signed out and removed context {}.", contexts.join(", ")),
         });
         Ok(ProcessExit::Ok)
     })

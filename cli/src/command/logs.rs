@@ -49,8 +49,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 /// Prints the log, in a runtime that already exists.
 pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
     if args.output.format == OutputFormat::Name {
-        return Err(CliError::usage("a log has no names")
-            .hint("-o text or -o jsonl")
+        return Err(CliError::usage("logs cannot be printed with -o name")
+            .hint("use -o text or -o jsonl")
             .into());
     }
     let client = args.connect.client()?;
@@ -88,7 +88,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
                 match event {
                     FollowEvent::Run(run) => printer.record_tasks(&run),
                     FollowEvent::Lines(lines) => printer.print(&lines.lines)?,
-                    FollowEvent::Resumed => note("(going on with another member)"),
+                    FollowEvent::Resumed => note("(reconnecting to another member)"),
                     FollowEvent::Rollout(_)
                     | FollowEvent::Fleet(_)
                     | FollowEvent::FleetLines(_)
@@ -103,7 +103,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
         }
     }
     if !printer.any {
-        note("The log has no such line yet.");
+        note("No log lines match yet.");
     }
     Ok(ProcessExit::Ok)
 }

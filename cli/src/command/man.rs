@@ -23,9 +23,9 @@ pub struct Args {
 /// Writes the pages.
 pub fn run(args: &Args, command: Command) -> anyhow::Result<ProcessExit> {
     let folder = &args.folder;
-    fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     clap_mangen::generate_to(command, folder)
-        .with_context(|| format!("cannot write into {}", folder.display()))?;
+        .with_context(|| format!("cannot write to {}", folder.display()))?;
     note(format!(
         "`man {}/oast.1` shows the first page.",
         folder.display()

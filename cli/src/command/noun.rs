@@ -30,7 +30,7 @@ pub struct ShowArgs {
     /// Resource type
     #[arg(value_enum)]
     noun: ListNoun,
-    /// Name or id
+    /// Name or ID
     name: Option<String>,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -116,13 +116,13 @@ pub fn show(args: &ShowArgs) -> anyhow::Result<ProcessExit> {
             ListNoun::Teams => {
                 resource::show(connect, output, resource::KindArgument::Team, name).await
             }
-            ListNoun::Workers => Err(CliError::usage("workers are only listed")
+            ListNoun::Workers => Err(CliError::usage("workers can only be listed")
                 .hint("oast worker list")
                 .into()),
-            ListNoun::Resources => Err(CliError::usage("say which kind of resource")
+            ListNoun::Resources => Err(CliError::usage("the kind of resource is missing")
                 .hint(format!("oast resource show fleet|repository|team {name}"))
                 .into()),
-            ListNoun::Secrets => Err(CliError::usage("a secret is never shown")
+            ListNoun::Secrets => Err(CliError::usage("a secret's value cannot be shown")
                 .hint("oast secret list")
                 .into()),
         }

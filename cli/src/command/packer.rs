@@ -32,7 +32,7 @@ enum PackerCommand {
         #[arg(short, long, value_enum, default_value_t = validate::DiagnosticFormat::Text)]
         output: validate::DiagnosticFormat,
     },
-    /// Variables, locals and builds with their values, as `packer inspect` prints them
+    /// Show variables, locals and builds with their values, like `packer inspect`
     Inspect {
         #[command(flatten)]
         template: TemplateArgs,

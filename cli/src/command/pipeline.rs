@@ -83,7 +83,7 @@ pub async fn list(
         );
         return Err(error.hint("`oast pipeline list` shows them").into());
     }
-    let empty = "No pipeline has a result yet: `oast run` starts one.";
+    let empty = "No pipeline has a result yet. Start a run with `oast run`.";
     output.list(&pipelines, |pipeline| &pipeline.name, empty, branch_table)?;
     Ok(ProcessExit::Ok)
 }

@@ -33,7 +33,7 @@ pub enum PkiCommand {
         /// The farm's name, as in its members' configuration
         #[arg(long, value_name = "FARM", default_value = "oast")]
         name: String,
-        /// URL of the storage account's container for the farm's data [default: a shared folder]
+        /// URL of the storage account's container for the farm's data [default: a shared directory]
         #[arg(long, value_name = "URL", value_parser = container_url)]
         store: Option<String>,
     },
@@ -163,8 +163,8 @@ fn issue(
 ) -> anyhow::Result<ProcessExit> {
     let path = dir.join(AUTHORITY_FILE);
     if !path.exists() {
-        let message = format!("there is no authority in {}", dir.display());
-        let hint = "oast operator pki init makes one; --dir says where it is";
+        let message = format!("there is no CA in {}", dir.display());
+        let hint = "create one with `oast operator pki init`, or pass its directory as --dir";
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
             .into());
@@ -196,12 +196,12 @@ fn issue(
             copy_command(out, host, at)
         ),
         true => format!(
-            "When all members are issued, copy this folder: scp -r {} root@{host}:{}",
+            "When all members are issued, copy this directory: scp -r {} root@{host}:{}",
             out.display(),
             at.display()
         ),
         false => format!(
-            "Move the files of {} to the member, readable by it alone, and name their folder in its configuration: [tls] dir = ...",
+            "Move the files of {} to the member, make them readable only by it, and set their directory in its configuration: [tls] dir = ...",
             out.display()
         ),
     });
@@ -228,9 +228,9 @@ fn show(file: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit> {
         print_certificate(certificate, output)?;
     }
     if bundle.key.is_some() {
-        note("The file holds a private key too, which is not shown.");
+        note("The file also contains a private key, which is not shown.");
     } else if bundle.chain.is_empty() {
-        note("The file holds no certificate.");
+        note("The file contains no certificate.");
     }
     Ok(ProcessExit::Ok)
 }
@@ -327,7 +327,7 @@ mod tests {
             early
                 .expect_err("no authority")
                 .to_string()
-                .contains("there is no authority")
+                .contains("there is no CA")
         );
         init(&dir, "acme", None, output).expect("founded");
         assert!(

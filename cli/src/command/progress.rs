@@ -67,7 +67,7 @@ impl ProgressPrinter {
             != waiting
             && !waiting.is_empty()
         {
-            note(format!("  {name} waits: {}", plain(&waiting)));
+            note(format!("  {name} is waiting: {}", plain(&waiting)));
         }
         if let Some(attempt) = task.attempts.last()
             && self.attempts.insert(task.id.clone(), attempt.token) != Some(attempt.token)
@@ -79,7 +79,7 @@ impl ProgressPrinter {
                 .nth(1)
                 .map(|before| before.ended.as_str());
             let again = before
-                .map(|why| format!(", again after: {}", plain(why)))
+                .map(|why| format!(", retrying after: {}", plain(why)))
                 .unwrap_or_default();
             note(format!("  {name} on {}{again}", attempt.worker));
         }
@@ -200,7 +200,7 @@ impl ProgressPrinter {
                 note(format!("rollout {id} {}{reason}", phase(&rollout.phase)));
             }
             for debt in &rollout.debt {
-                note(format!("  still to be cleaned up: {}", plain(debt)));
+                note(format!("  pending cleanup: {}", plain(debt)));
             }
         }
     }
@@ -241,7 +241,7 @@ impl ProgressPrinter {
 
     /// Reports that a stream resumed on another member.
     pub fn resumed(&self) {
-        note("  (the member that was asked went away; going on with another)");
+        note("  (connection lost; reconnecting to another member)");
     }
 
     fn changed(&mut self, of: &str, phase: &str) -> bool {

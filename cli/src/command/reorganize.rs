@@ -12,7 +12,7 @@ use crate::output::{DECLINED, OutputArgs, confirm, note, plain};
 /// A team and its new name.
 #[derive(Debug, clap::Args)]
 pub struct RenameTeamArgs {
-    /// The team's present name
+    /// The team's current name
     name: String,
     /// Its new name
     new_name: String,
@@ -23,7 +23,7 @@ pub struct RenameTeamArgs {
 /// An object and its new team.
 #[derive(Debug, clap::Args)]
 pub struct MoveResourceArgs {
-    /// What the name refers to
+    /// The kind of object
     #[arg(value_enum)]
     kind: MovableArgument,
     /// NAME or TEAM/NAME
@@ -154,6 +154,6 @@ async fn reorganize<F: Future<Output = Result<v1::Reorganized, tonic::Status>>>(
         return Ok(DECLINED);
     }
     send(false).await?;
-    note("Done. No instance is restarted.");
+    note("Done. No instances were restarted.");
     Ok(ProcessExit::Ok)
 }

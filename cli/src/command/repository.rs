@@ -84,7 +84,7 @@ struct ConnectOptions {
     /// Start runs for tags that match this pattern
     #[arg(long = "tag", value_name = "PATTERN")]
     tags: Vec<String>,
-    /// Post no commit statuses
+    /// Do not post commit statuses
     #[arg(long)]
     no_statuses: bool,
     /// The farm's address for the Git host [default: the members' `public_url`, or this CLI's]
@@ -309,7 +309,7 @@ fn parse(document: &str) -> anyhow::Result<RepositorySpec> {
     match resource::parse("repository", document).into_result() {
         Ok(resources) => match resources.into_iter().next() {
             Some(Resource::Repository(spec)) => Ok(spec),
-            _ => anyhow::bail!("the farm sent a document that is no Repository"),
+            _ => anyhow::bail!("the farm sent a document that is not a Repository"),
         },
         Err(problems) => {
             let lines = problems.iter().map(|problem| match &problem.hint {
@@ -343,7 +343,9 @@ fn read_login(is_app: bool) -> anyhow::Result<Option<Secret<Vec<u8>>>> {
     let value = match (io::stdin().is_terminal(), is_app) {
         // A key has several lines, so it is not typed. An earlier one may be stored.
         (true, true) => return Ok(None),
-        (true, false) => secret::prompt_for_secret("Token (not shown; empty keeps it): ")?,
+        (true, false) => {
+            secret::prompt_for_secret("Token (hidden; leave empty to keep the current one): ")?
+        }
         (false, _) => secret::read_piped_secret(io::stdin().lock(), false)?,
     };
     Ok(Some(value).filter(|value| !value.expose().trim_ascii().is_empty()))

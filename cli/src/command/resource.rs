@@ -63,11 +63,11 @@ enum ResourceCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Give a repository, image or fleet to another team, without restarting an instance
+    /// Move a repository, image or fleet to another team without restarting instances
     Move(MoveResourceArgs),
     /// Free the name of a deleted hosted repository or fleet, or delete an image and all its versions
     Release {
-        /// What the name refers to
+        /// The kind of object
         #[arg(value_enum)]
         kind: ReleaseArgument,
         /// Name of the image or fleet, or the NAME in `farm:NAME`
@@ -172,7 +172,7 @@ pub async fn list(
     if let Some(team) = connect.explicit_team() {
         found.retain(|resource| belongs_to(resource, &team));
     }
-    let empty = "There is nothing yet: `oast apply -f FILE` makes it.";
+    let empty = "There are no resources yet. Create them with `oast apply -f FILE`.";
     output.list(
         &found,
         |resource| &resource.name,
@@ -255,7 +255,7 @@ pub async fn show(
             format!("there is no {} `{name}`", kind.word()),
         )
         .hint(format!(
-            "`oast resource list {}` shows what there is",
+            "`oast resource list {}` shows the existing ones",
             kind.word().to_lowercase()
         ))
         .into()),
@@ -276,7 +276,7 @@ async fn delete(
     if matches!(kind, KindArgument::Fleet) {
         await_teardown(&client, name).await?;
     }
-    note(format!("{} {name} is deleted.", kind.word()));
+    note(format!("{} {name} was deleted.", kind.word()));
     if matches!(kind, KindArgument::Fleet) {
         note("Any secrets that were set for this fleet are deleted with it.");
     }
@@ -296,7 +296,7 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
             _ => return Ok(()),
         };
         let hint = format!(
-            "`oast fleet show {name}` shows why; `oast resource release fleet {name}` gives up on them"
+            "`oast fleet show {name}` shows the reason; `oast resource release fleet {name}` abandons them"
         );
         if SystemClock.monotonic() >= deadline {
             let message = format!("the scale sets of fleet {} still exist", fleet.name);
@@ -321,7 +321,7 @@ async fn release(
     let (kind, question) = match kind {
         ReleaseArgument::Repository => (
             "HostedRepository",
-            format!("Move the history of farm:{name} aside and free its name?"),
+            format!("Archive the history of farm:{name} and free its name?"),
         ),
         ReleaseArgument::Image => (
             "Image",

@@ -15,13 +15,13 @@ use crate::output::{OutputArgs, note};
 /// Retry a finished run, reusing its completed steps
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Run id, such as r-42
+    /// Run ID, such as r-42
     #[arg(value_name = "RUN")]
     id: String,
     /// Step to restart from, by title or number from `oast run show` [default: the point of failure]
     #[arg(long, alias = "from", value_name = "STEP", default_value = "")]
     step: String,
-    /// Print the new run's id and do not wait for it
+    /// Print the new run's ID and do not wait for it
     #[arg(long)]
     detach: bool,
     /// Stop following after this long, such as 10m; the run continues
@@ -58,7 +58,7 @@ pub async fn retry_run(args: &Args) -> anyhow::Result<ProcessExit> {
             .one(&id, &json::Run::from(run), || format!("{id}\n"))?;
         return Ok(ProcessExit::Ok);
     }
-    note(format!("Run {} goes on as {id}.", request.run));
+    note(format!("Retrying run {} as {id}.", request.run));
     print_run_url(&args.connect, args.output, &id);
     let limit = args.timeout.map(TimeSpan::duration);
     follow_run(&client, &id, args.output, limit, true).await

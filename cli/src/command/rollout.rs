@@ -114,13 +114,13 @@ enum RolloutCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Roll a fleet back: during a rollout to its stable version, otherwise to the one before
+    /// Roll a fleet back to its previous version, or during a rollout to its stable one
     Rollback(RollbackArgs),
     /// Approve a rollout
     Approve(control::ControlArgs),
     /// Preview a rollout, batch by batch, without changing anything
     Plan(control::PlanArgs),
-    /// Roll a version out
+    /// Roll out a version
     Start(control::StartArgs),
     /// Pause a rollout after the current batch
     Pause(control::ControlArgs),
@@ -234,8 +234,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let id = resolve(&client, of, false).await?;
                 let rollout = get(&client, &id).await?;
                 if rollout.from.is_empty() {
-                    let message = format!("rollout {id} brings the fleet its first version");
-                    let hint = format!("`oast image show {}` shows what is in it", rollout.to);
+                    let message = format!(
+                        "rollout {id} deploys the fleet's first version, so there is nothing to compare"
+                    );
+                    let hint = format!("`oast image show {}` shows its contents", rollout.to);
                     return Err(CliError::failed(message).hint(hint).into());
                 }
                 for change in &rollout.settings {
@@ -279,7 +281,7 @@ async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<
         let what = if active {
             "has no active rollout"
         } else {
-            "has had no rollout yet"
+            "has no rollouts yet"
         };
         return Err(
             CliError::new(ProcessExit::NotFound, format!("fleet `{of}` {what}"))
@@ -316,8 +318,8 @@ pub async fn list(
         }
     }
     let empty = match fleet.as_str() {
-        "" => "There was no rollout yet.".to_owned(),
-        fleet => format!("Fleet {fleet} has had no rollout yet."),
+        "" => "There are no rollouts yet.".to_owned(),
+        fleet => format!("Fleet {fleet} has no rollouts yet."),
     };
     output.list(
         &rollouts,
@@ -402,12 +404,12 @@ pub async fn abort(
     let before = get(&client, id).await?;
     if before.ended {
         let message = format!(
-            "rollout {id} has ended already: {}",
+            "rollout {id} has already ended: {}",
             before.phase.replace('_', " ")
         );
         return Err(CliError::failed(message)
             .hint(format!(
-                "`oast rollout rollback {}` brings the fleet to another version",
+                "`oast rollout rollback {}` returns the fleet to an earlier version",
                 before.fleet
             ))
             .into());
@@ -418,7 +420,7 @@ pub async fn abort(
         before.old_release()
     };
     let question = format!(
-        "Abort rollout {id}: fleet {} goes from {} back to {back}?",
+        "Abort rollout {id} and roll fleet {} back from {} to {back}?",
         before.fleet,
         before.new_release()
     );
@@ -451,7 +453,7 @@ pub async fn abort(
     let text = format!("rollout {id} is {}\n", rollout.phase.replace('_', " "));
     output.one(id, &json::Rollout::from(rollout), || text)?;
     if output.is_text() {
-        note(format!("Follow it: oast watch {id}"));
+        note(format!("To follow it: oast watch {id}"));
     }
     Ok(ProcessExit::Ok)
 }
@@ -479,10 +481,10 @@ async fn rollback(
         }
         None if fleet.previous_good.is_empty() => {
             return Err(CliError::failed(format!(
-                "fleet `{name}` has no good version before {}",
+                "fleet `{name}` has no stable version before {}",
                 fleet.good
             ))
-            .hint("--to names a version: `oast image list` shows them")
+            .hint("choose a version with --to; `oast image list` shows the versions")
             .into());
         }
         None => fleet.previous_good.clone(),
@@ -492,7 +494,7 @@ async fn rollback(
     let is_running = version == fleet.good && version == fleet.target && !is_default;
     if is_running && fleet.active_rollout.is_empty() {
         note(format!(
-            "Fleet {name} runs {version} already. To roll it out again: oast rollout start {name} {version}"
+            "Fleet {name} already runs {version}. To roll it out again: oast rollout start {name} {version}"
         ));
         return Ok(ProcessExit::Ok);
     }
@@ -599,21 +601,21 @@ pub fn detail(rollout: &v1::Rollout) -> String {
         ("Rollout", rollout.id.clone()),
         ("Fleet", rollout.fleet.clone()),
         (
-            "Phase",
+            "Status",
             state(rollout.status.as_ref(), &rollout.phase).replace('_', " "),
         ),
-        ("Waits", format_waiting(rollout.waiting.as_ref())),
+        ("Waiting", format_waiting(rollout.waiting.as_ref())),
         ("Reason", rollout.reason.clone()),
         ("From", rollout.old_release()),
         ("To", rollout.new_release()),
         ("Settings", rollout.settings.join(", ")),
         ("Restarts", rollout.restarts.join(", ")),
         ("Run", rollout.run.clone()),
-        ("Asked by", rollout.requested_by.clone()),
-        ("Began", ago(rollout.began_at_ms)),
+        ("Started by", rollout.requested_by.clone()),
+        ("Started", ago(rollout.began_at_ms)),
         ("Took", took(rollout.began_at_ms, rollout.ended_at_ms)),
         (
-            "Held",
+            "Paused",
             rollout.held.as_ref().map(format_signed).unwrap_or_default(),
         ),
         (
@@ -626,8 +628,8 @@ pub fn detail(rollout: &v1::Rollout) -> String {
         ),
         ("Approvals", approvals(rollout)),
         ("Gates", gates(&rollout.gates)),
-        ("Left alone", rollout.skipped.join(", ")),
-        ("Clean-up", rollout.debt.join("; ")),
+        ("Skipped", rollout.skipped.join(", ")),
+        ("Cleanup", rollout.debt.join("; ")),
     ]);
     for said in &rollout.said {
         let who = said.signed.as_ref().map(format_signed).unwrap_or_default();
@@ -702,7 +704,7 @@ mod tests {
         };
         let text = detail(&rollout);
         for line in [
-            "Waits      waits for approval (0 of 1) (`oast rollout approve web`)\n",
+            "Waiting    waits for approval (0 of 1) (`oast rollout approve web`)\n",
             "Approvals  0 of 1\n",
             "Gates      1 http, 2 webhook\n",
             "  gate 2 (webhook) unknown: status 202\n",

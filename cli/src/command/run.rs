@@ -79,12 +79,12 @@ struct SubmitArgs {
     #[command(flatten)]
     reference: reference::RefArgs,
     /// Priority: interactive, normal or batch [default: the pipeline's priority]
-    #[arg(long, value_name = "HOW")]
+    #[arg(long, value_name = "PRIORITY")]
     priority: Option<Priority>,
     /// Run every step without the cache; other runs do not reuse the results
     #[arg(long)]
     no_cache: bool,
-    /// Print the run's id and do not wait for it
+    /// Print the run's ID and do not wait for it
     #[arg(long)]
     detach: bool,
     /// Stop following after this long, such as 10m; the run continues
@@ -123,16 +123,16 @@ enum RunCommand {
     Retry(retry::Args),
     /// Cancel a run
     Cancel {
-        /// Run id, such as r-42
+        /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
         /// Reason to record
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Let the run of a pull request from a fork start; each commit needs this
+    /// Allow a run of a fork's pull request; each commit needs permission
     Permit {
-        /// Run id, such as r-42
+        /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
         id: String,
     },
@@ -199,7 +199,7 @@ pub fn time(text: &str) -> Result<u64, String> {
     }
     let point: jiff::Timestamp = text
         .parse()
-        .map_err(|_| "write a span such as 2h, or a time such as 2026-11-23T06:00:00Z")?;
+        .map_err(|_| "use a duration such as 2h, or a time such as 2026-11-23T06:00:00Z")?;
     Ok(u64::try_from(point.as_millisecond()).unwrap_or(1).max(1))
 }
 
@@ -286,7 +286,7 @@ async fn start(
         output.one(&id, &json::Run::from(run), || format!("{id}\n"))?;
         if output.is_text() {
             note(format!(
-                "Follow it: oast watch {id}   Its log: oast logs -f {id}"
+                "To follow it: oast watch {id}\nTo follow its log: oast logs -f {id}"
             ));
         }
         return Ok(ProcessExit::Ok);
@@ -328,7 +328,7 @@ fn trace_parent() -> String {
         Ok(span) => span.to_string(),
         Err(_) if said.is_empty() => said,
         Err(problem) => {
-            note(format!("TRACEPARENT is left out: {problem}"));
+            note(format!("warning: TRACEPARENT is ignored: {problem}"));
             String::new()
         }
     }
@@ -351,7 +351,7 @@ async fn local(
         let message = format!("the pipeline belongs to team `{own}`, not to `{said}`");
         return Err(CliError::usage(message)
             .hint(format!(
-                "leave --team and OAST_TEAM away, or change `team:` in {file}"
+                "omit --team and unset OAST_TEAM, or change `team:` in {file}"
             ))
             .into());
     }
@@ -368,7 +368,7 @@ async fn local(
         }
         let message = format!("{file} is ignored by Git, so it would not be uploaded");
         return Err(CliError::failed(message)
-            .hint("take it out of .gitignore")
+            .hint("remove it from .gitignore")
             .into());
     }
     if tree.changed > 0 {
@@ -405,11 +405,13 @@ fn read_valid_pipeline(path: &Path) -> anyhow::Result<Option<Pipeline>> {
     let text = match crate::validate::read(path) {
         Ok(text) => text,
         Err(err) if err.kind() == std::io::ErrorKind::NotFound => {
-            return Err(CliError::failed(format!("there is no pipeline file {file}"))
-                .hint("`oast init` writes a first one; -f names another file, --dir another folder")
-                .into());
+            return Err(
+                CliError::failed(format!("there is no pipeline file {file}"))
+                    .hint("create one with `oast init`, or choose another with --file or --dir")
+                    .into(),
+            );
         }
-        Err(err) => return Err(err).with_context(|| format!("read {file}")),
+        Err(err) => return Err(err).with_context(|| format!("cannot read {file}")),
     };
     let found = pipeline::parse(&file, &text);
     crate::validate::print_problems(&file, &text, found.problems)?;
@@ -498,9 +500,9 @@ pub async fn cancel(
     let client = connect.client()?;
     let before = get(&client, id).await?;
     if before.ended {
-        let message = format!("run {id} has ended already: {}", before.phase);
+        let message = format!("run {id} has already ended: {}", before.phase);
         return Err(CliError::failed(message)
-            .hint(format!("`oast run show {id}` says how"))
+            .hint(format!("`oast run show {id}` shows the result"))
             .into());
     }
     let request = v1::CancelRunRequest {
@@ -569,10 +571,10 @@ fn detail(run: &v1::Run) -> String {
     let mut text = facts(&[
         ("Run", run.id.clone()),
         (
-            "Phase",
+            "Status",
             state(run.status.as_ref(), &run.phase).replace('_', " "),
         ),
-        ("Waits", run.waiting.clone()),
+        ("Waiting", run.waiting.clone()),
         ("Reason", run.reason.clone()),
         ("Team", run.team.clone()),
         ("Pipeline", run.pipeline.clone()),
@@ -613,7 +615,7 @@ fn detail(run: &v1::Run) -> String {
         let _ = writeln!(text, " {since}");
         // A step's failure reason is printed below the step.
         let told = task.steps.iter().any(|step| !step.reason.is_empty());
-        for (label, why) in [("waits", &task.waiting), ("reason", &task.reason)] {
+        for (label, why) in [("waiting", &task.waiting), ("reason", &task.reason)] {
             let is_told = told && label == "reason";
             if !why.is_empty() && !is_told {
                 let _ = writeln!(text, "  {label}: {}", plain(why));

@@ -53,10 +53,10 @@ enum SecretCommand {
         /// Remove the branch restriction
         #[arg(long, conflicts_with = "branches")]
         any_branch: bool,
-        /// Limit it to runs of this pipeline, which excludes uploads [default: unchanged]
+        /// Restrict it to runs of this pipeline, which excludes uploads [default: unchanged]
         #[arg(long = "pipeline", value_name = "[REPOSITORY/]NAME")]
         pipelines: Vec<String>,
-        /// Remove the limit to pipelines
+        /// Remove the pipeline restriction
         #[arg(long, conflicts_with = "pipelines")]
         any_pipeline: bool,
         /// Give it to pull requests too, except those from forks [default: unchanged; new secrets
@@ -186,7 +186,7 @@ async fn set(
     let client = connect.client()?;
     let owner = SecretOwner::find(connect, &client, fleet).await?;
     let value = if io::stdin().is_terminal() {
-        prompt_for_secret(&format!("Value of {name} for {owner} (not shown): "))?
+        prompt_for_secret(&format!("Value of {name} for {owner} (hidden): "))?
     } else {
         read_piped_secret(io::stdin().lock(), keep_newline)?
     };
@@ -282,7 +282,7 @@ async fn delete(
             async move { member.resources().delete_secret(request).await }
         })
         .await?;
-    note(format!("Secret {name} is gone."));
+    note(format!("Secret {name} was deleted."));
     if let Some(fleet) = fleet {
         // Without a version, this plans a rollback. It fails if there is nothing to return to.
         let request = v1::PlanRolloutRequest {
@@ -332,7 +332,7 @@ pub(super) async fn team_of(
                 teams => format!("choose the {object}'s team: {}", teams.join(", ")),
             };
             Err(CliError::usage(message)
-                .hint("--team TEAM, or OAST_TEAM")
+                .hint("pass --team TEAM, or set OAST_TEAM")
                 .into())
         }
     }
@@ -359,7 +359,7 @@ pub(super) fn read_piped_secret(
     let mut value = Vec::new();
     input.take(VALUE_MAX + 1).read_to_end(&mut value)?;
     if value.len() as u64 > VALUE_MAX {
-        return Err(CliError::usage(format!("a secret has at most {VALUE_MAX} bytes")).into());
+        return Err(CliError::usage(format!("a secret can have at most {VALUE_MAX} bytes")).into());
     }
     Ok(Secret::new(match keep_newline {
         true => value,
@@ -434,10 +434,10 @@ pub async fn list(
     let secrets: Vec<_> = secrets.map(json::Secret::from).collect();
     let empty = match fleet {
         Some(fleet) => format!(
-            "Fleet {fleet} has no secrets: `oast secret set NAME --fleet {fleet}` stores one."
+            "Fleet {fleet} has no secrets. Store one with `oast secret set NAME --fleet {fleet}`."
         ),
         None => format!(
-            "Team {} has no secrets: `oast secret set NAME` keeps one.",
+            "Team {} has no secrets. Store one with `oast secret set NAME`.",
             owner.team
         ),
     };

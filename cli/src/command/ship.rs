@@ -176,7 +176,10 @@ impl ExportWatch<'_> {
                 };
                 if self.intake.records() {
                     for record in self.recorder.events(change, SystemClock.wall()) {
-                        self.intake.event(&record).await.context("keep an event")?;
+                        self.intake
+                            .event(&record)
+                            .await
+                            .context("cannot spool an event")?;
                     }
                     if let Some(run) = ended {
                         self.export_log(&run.id).await?;
@@ -192,7 +195,7 @@ impl ExportWatch<'_> {
                 self.export_audit().await?;
                 self.export_instances().await?;
                 let flushing = self.intake.flush(self.at, self.audited);
-                flushing.await.context("keep records")?;
+                flushing.await.context("cannot spool records")?;
                 flushed = now;
             }
         }
@@ -226,7 +229,7 @@ impl ExportWatch<'_> {
             self.intake
                 .instance(&record)
                 .await
-                .context("keep an instance record")?;
+                .context("cannot spool an instance record")?;
         }
         Ok(())
     }
@@ -248,7 +251,10 @@ impl ExportWatch<'_> {
                 Ok(found) => {
                     for record in &found.changes {
                         let event = self.recorder.audit(record);
-                        self.intake.event(&event).await.context("keep an event")?;
+                        self.intake
+                            .event(&event)
+                            .await
+                            .context("cannot spool an event")?;
                         self.audited = record.seq;
                     }
                 }
@@ -284,7 +290,7 @@ impl ExportWatch<'_> {
         traces
             .record(&self.farm, run, &rollouts)
             .await
-            .context("keep spans")
+            .context("cannot spool spans")
     }
 
     /// Exports the whole log of a finished run. Its line numbers are stable across exports.
@@ -319,7 +325,10 @@ impl ExportWatch<'_> {
                     Ok(Some(more)) => {
                         for (line, number) in progress.advance(&more) {
                             let record = self.recorder.line(run, line, number);
-                            self.intake.line(&record).await.context("keep a line")?;
+                            self.intake
+                                .line(&record)
+                                .await
+                                .context("cannot spool a line")?;
                         }
                     }
                     Ok(None) => return Ok(()),

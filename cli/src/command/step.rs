@@ -12,7 +12,7 @@ pub fn number(run: &v1::Run, wanted: &str) -> Result<usize, CliError> {
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
     if steps.is_empty() {
         return Err(CliError::failed(format!(
-            "run {} has no steps: it did not come to its bake",
+            "run {} has no steps: it did not reach its bake",
             run.id
         )));
     }
@@ -28,7 +28,7 @@ pub fn number(run: &v1::Run, wanted: &str) -> Result<usize, CliError> {
     let mut like = (0..steps.len()).filter(|place| has(&steps[*place]));
     let message = match (like.next(), like.next()) {
         (Some(place), None) => return Ok(place),
-        (Some(_), Some(_)) => format!("more than one step of run {} is like `{wanted}`", run.id),
+        (Some(_), Some(_)) => format!("more than one step of run {} matches `{wanted}`", run.id),
         (None, _) => format!("run {} has no step `{wanted}`", run.id),
     };
     let all = steps.iter().enumerate();

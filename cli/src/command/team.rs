@@ -25,9 +25,9 @@ pub struct Args {
 enum TeamCommand {
     #[command(flatten)]
     Members(members::MemberCommand),
-    /// Give a team another name, without restarting an instance
+    /// Rename a team without restarting its instances
     Rename(RenameTeamArgs),
-    /// Show what teams have used, by month
+    /// Show each team's usage by month
     Usage(usage::Args),
 }
 

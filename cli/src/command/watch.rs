@@ -238,7 +238,7 @@ pub async fn follow_run(
         return Ok(exit);
     }
     let Some(run) = last.filter(|run| run.ended) else {
-        bail!("the farm ended the watch of run {id} before the run ended");
+        bail!("the farm closed the stream of run {id} before the run ended");
     };
     let exit = run::exit_of(&run);
     let next_steps = run::next_steps(&run).filter(|_| output.is_text());
@@ -306,7 +306,7 @@ pub async fn await_rollout(
                 }
                 FollowEvent::Evidence(found) => story.evidence(found),
                 FollowEvent::Resumed => story.resumed(),
-                FollowEvent::Silence => note("  (still going)"),
+                FollowEvent::Silence => note("  (still in progress)"),
                 FollowEvent::Lines(lines) => story.lines(&lines.lines),
                 FollowEvent::Run(_) | FollowEvent::Fleet(_) | FollowEvent::FleetLines(_) => {}
             }
@@ -317,7 +317,7 @@ pub async fn await_rollout(
         return Ok((exit, None));
     }
     let Some(rollout) = last.filter(|rollout| rollout.ended) else {
-        bail!("the farm ended the watch of rollout {id} before the rollout ended");
+        bail!("the farm closed the stream of rollout {id} before the rollout ended");
     };
     Ok((rollout::exit_of(&rollout), Some(rollout)))
 }
@@ -330,7 +330,7 @@ fn report_detached(ended: FollowEnd, noun: &str, id: &str) -> Option<ProcessExit
         FollowEnd::TimedOut => ProcessExit::TimedOut,
     };
     note(format!(
-        "\n{noun} {id} keeps going.  Come back: oast watch {id}   End it: oast cancel {id}"
+        "\nThe {noun} {id} is still in progress.\n  To follow it: oast watch {id}\n  To stop it:   oast cancel {id}"
     ));
     Some(exit)
 }

@@ -26,7 +26,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         let identity = json::Identity::from(identity);
         args.output.one(&identity.name, &identity, || {
             let place = |team: &str| match team {
-                "" => "every team".to_owned(),
+                "" => "all teams".to_owned(),
                 team => team.to_owned(),
             };
             let more = identity.grants.iter().skip(1);

@@ -102,7 +102,8 @@ fn token(said: &str) -> anyhow::Result<Secret<String>> {
             .take(TOKEN_MAX)
             .read_to_string(&mut text)?;
     } else if let Some(file) = said.strip_prefix('@') {
-        let opened = File::open(file).with_context(|| format!("read the token from {file}"))?;
+        let opened =
+            File::open(file).with_context(|| format!("cannot read the token from {file}"))?;
         opened.take(TOKEN_MAX).read_to_string(&mut text)?;
     } else {
         text.push_str(said);
@@ -110,7 +111,7 @@ fn token(said: &str) -> anyhow::Result<Secret<String>> {
     // In an Azure VM's user data, the guest daemon's identity follows the token as a comment.
     let token = text.split("\n#").next().unwrap_or_default();
     match token.trim() {
-        "" => bail!("the join token is empty: `oast operator worker-token create` makes one"),
+        "" => bail!("the join token is empty; create one with `oast operator worker-token create`"),
         token => Ok(Secret::new(token.to_owned())),
     }
 }
@@ -173,7 +174,7 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
             break;
         }
     }
-    let empty = "No worker is connected: `oast worker --config FILE` runs one.";
+    let empty = "No workers are connected. Start one with `oast worker --config FILE`.";
     output.list(
         &workers,
         |worker| &worker.name,
@@ -188,7 +189,7 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                         "{}/{}{}",
                         worker.tasks.len(),
                         worker.slots,
-                        if worker.draining { ", drains" } else { "" }
+                        if worker.draining { ", draining" } else { "" }
                     ),
                     worker.tasks.join(" "),
                     ago(worker.connected_at_ms),
@@ -211,11 +212,11 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
                     "BUSY",
                     "TASKS",
                     "CONNECTED",
-                    "SILENT",
+                    "HEARTBEAT",
                     "VERSION",
                     "COMMIT",
                     "RESERVED FOR",
-                    "CAN",
+                    "CAPABILITIES",
                 ],
                 rows,
             )

@@ -28,7 +28,7 @@ pub enum WorkerToken {
     List,
     /// Revoke an unused token
     Revoke {
-        /// Token id, as shown by `list`
+        /// Token ID, as shown by `list`
         id: String,
         /// Skip the confirmation
         #[arg(long)]
@@ -69,9 +69,9 @@ impl JoinTokenOutput {
         if !self.used_by.is_empty() {
             format!("used by {} {}", self.used_by, ago(self.used_at_ms))
         } else if now >= self.expires_at_ms {
-            "over".to_owned()
+            "expired".to_owned()
         } else {
-            format!("open for {}", span(self.expires_at_ms - now))
+            format!("valid for {}", span(self.expires_at_ms - now))
         }
     }
 }
@@ -130,7 +130,7 @@ async fn create(
     output.one(&made.token, &json, || format!("{}\n", made.token))?;
     if output.is_text() {
         note(
-            "It lets one worker in, once, and is not shown again. On the worker's machine, as root:",
+            "The token admits one worker and will not be shown again. Run this as root on the worker's host:",
         );
         note(format!("  {join}"));
     }
@@ -150,7 +150,7 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
         .into_iter()
         .map(JoinTokenOutput::from)
         .collect();
-    let empty = "There is no join token: `oast operator worker-token create` makes one.";
+    let empty = "There are no join tokens. Create one with `oast operator worker-token create`.";
     output.list(
         &tokens,
         |token| &token.id,
@@ -169,7 +169,7 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     ago(token.created_at_ms),
                 ]
             });
-            table(["ID", "FOR", "STATE", "MADE BY", "MADE"], rows)
+            table(["ID", "FOR", "STATE", "CREATED BY", "CREATED"], rows)
         },
     )?;
     Ok(ProcessExit::Ok)

@@ -72,7 +72,7 @@ fn lock() -> anyhow::Result<File> {
     let path = path()?;
     let folder = path.parent().context("the context file is in a folder")?;
     let locked = File::open(folder).and_then(|opened| opened.lock().map(|()| opened));
-    locked.with_context(|| format!("lock {}", folder.display()))
+    locked.with_context(|| format!("cannot lock {}", folder.display()))
 }
 
 /// Marks a saved token as a job's.

@@ -78,7 +78,7 @@ fn a_second_init_writes_only_what_is_missing() {
     assert_eq!(*outcome(PIPELINE_SCHEMA), FileOutcome::Same);
     assert_eq!(
         *outcome(PIPELINE_PATH),
-        FileOutcome::Different("it is yours")
+        FileOutcome::Different("it already exists")
     );
     assert_eq!(
         std::fs::read_to_string(folder.path().join(PIPELINE_PATH)).expect("read"),

@@ -220,13 +220,13 @@ impl DemoContext {
                     async move { member.runs().list_runs(request).await }
                 })
                 .await
-                .context("list the runs")?;
+                .context("cannot list the runs")?;
             if let Some(run) = list.runs.into_iter().find(|run| run.commit == commit) {
                 return Ok(run);
             }
             clock.sleep(LOOK).await;
         }
-        bail!("commit {commit} was pushed and started no run: see the members' logs")
+        bail!("commit {commit} was pushed but started no run; see the members' logs")
     }
 
     /// Returns the run as soon as it differs from `known`, using any live member.
@@ -276,7 +276,7 @@ impl DemoContext {
                 async move { member.fleets().get_rollout(request).await }
             })
             .await
-            .with_context(|| format!("read rollout {id}"))
+            .with_context(|| format!("cannot read rollout {id}"))
     }
 
     /// Waits until every instance runs `version` and serves.
@@ -292,7 +292,7 @@ impl DemoContext {
         match timeout(&SystemClock, WAIT, settled).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => bail!("the fleet is no longer watched"),
-            Err(_) => bail!("the fleet did not come to run {version} within {WAIT:?}"),
+            Err(_) => bail!("the fleet did not reach {version} within {WAIT:?}"),
         }
     }
 
@@ -318,7 +318,7 @@ impl DemoContext {
                 async move { member.runs().get_run(request).await }
             })
             .await
-            .context("read the run")?;
+            .context("cannot read the run")?;
         Ok(Some(run).filter(|run| !run.ended))
     }
 
@@ -423,7 +423,7 @@ impl DemoContext {
             }
             clock.sleep(LOOK).await;
         }
-        bail!("no member leads")
+        bail!("the farm has no leader")
     }
 
     /// Waits for the worker that runs a bake step under a token greater than `above`.

@@ -65,7 +65,7 @@ pub fn cache(text: &str) -> Result<ByteSize, String> {
     match size >= CACHE_MIN {
         true => Ok(size),
         false => Err(format!(
-            "{CACHE_MIN} or more: less does not hold the workers' images"
+            "use at least {CACHE_MIN}, so that the workers' images fit"
         )),
     }
 }
@@ -78,7 +78,7 @@ pub fn permit(text: &str) -> Result<String, String> {
 /// A port that is already in use, found before anything was started.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "port {port} on 127.0.0.1 is in use: stop what holds it, or choose others with --port-base"
+    "port {port} on 127.0.0.1 is in use: stop the program that uses it, or choose other ports with --port-base"
 )]
 pub struct PortTaken {
     port: u16,
@@ -202,23 +202,23 @@ impl QuickstartLayout {
                 .recursive(true)
                 .mode(0o755)
                 .create(&path)
-                .with_context(|| format!("make {}", path.display()))?;
+                .with_context(|| format!("cannot create {}", path.display()))?;
         }
         // The released version keeps secrets in the workers' store.
         let (earlier, secrets) = (self.root.join("store/secrets"), self.root.join("secrets"));
         if earlier.exists() && !secrets.exists() {
             fs::rename(&earlier, &secrets)
-                .with_context(|| format!("move {}", earlier.display()))?;
+                .with_context(|| format!("cannot move {}", earlier.display()))?;
         }
         // Create the store first: the processes start concurrently, and not all of them may create
         // it.
         let store = camino::Utf8PathBuf::try_from(self.root.join("store"))?;
-        ArtifactStore::open(&store).context("make the artifact store")?;
+        ArtifactStore::open(&store).context("cannot create the artifact store")?;
         for name in ["admin", "you", "worker", "cloud", "peer"] {
             self.make_token(name)?;
         }
         self.make_certificates()
-            .context("make the farm's certificates")?;
+            .context("cannot create the farm's certificates")?;
         for id in 1..=MEMBERS {
             self.write_config(&format!("member-{id}"), &self.member_config(id))?;
         }
@@ -282,18 +282,22 @@ impl QuickstartLayout {
         match made {
             Ok(mut file) => file
                 .write_all(random::token().expose().as_bytes())
-                .with_context(|| format!("write {}", path.display())),
+                .with_context(|| format!("cannot write {}", path.display())),
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            Err(err) => Err(err).with_context(|| format!("write {}", path.display())),
+            Err(err) => Err(err).with_context(|| format!("cannot write {}", path.display())),
         }
     }
 
     /// Reads a token that [`QuickstartLayout::prepare`] created.
     pub fn token(&self, name: &str) -> anyhow::Result<Secret<String>> {
         let path = self.token_path(name);
-        let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+        let text =
+            fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         if text.trim().is_empty() {
-            bail!("{} is empty: start again with --clean", path.display());
+            bail!(
+                "{} is empty; remove the data with --clean and start again",
+                path.display()
+            );
         }
         Ok(Secret::new(text.trim().to_owned()))
     }
@@ -301,7 +305,7 @@ impl QuickstartLayout {
     /// Saves a token that the farm issued.
     pub fn save_token(&self, name: &str, token: &str) -> anyhow::Result<()> {
         let path = self.token_path(name);
-        fs::write(&path, token).with_context(|| format!("write {}", path.display()))
+        fs::write(&path, token).with_context(|| format!("cannot write {}", path.display()))
     }
 
     fn config_path(&self, name: &str) -> PathBuf {
@@ -310,7 +314,7 @@ impl QuickstartLayout {
 
     fn write_config(&self, name: &str, text: &str) -> anyhow::Result<()> {
         let path = self.config_path(name);
-        fs::write(&path, text).with_context(|| format!("write {}", path.display()))
+        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
     fn path(&self, parts: &str) -> String {

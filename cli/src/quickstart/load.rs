@@ -131,7 +131,7 @@ impl LoadGenerator {
             .await;
             let outcome = match asked {
                 Ok(outcome) => outcome,
-                Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+                Err(_) => Err(format!("no response within {PATIENCE:?}")),
             };
             if outcome.is_err() || !keep {
                 connection = None;
@@ -164,7 +164,7 @@ impl LoadGenerator {
         let place = if fresh {
             "new connection"
         } else {
-            "kept connection"
+            "reused connection"
         };
         let failed = |err: HttpError| format!("{place}: {err}");
         let response = connection

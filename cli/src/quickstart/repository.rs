@@ -31,7 +31,7 @@ impl DemoRepository {
         };
         if !folder.join(".git").exists() {
             std::fs::create_dir_all(folder)
-                .with_context(|| format!("make {}", folder.display()))?;
+                .with_context(|| format!("cannot create {}", folder.display()))?;
             repository
                 .git(&["init", "--quiet", "--initial-branch=main"])
                 .await?;
@@ -82,7 +82,7 @@ impl DemoRepository {
             .stdin(Stdio::null())
             .output()
             .await
-            .context("start git: is it installed?")?;
+            .context("cannot start git")?;
         if !output.status.success() {
             bail!(
                 "git {} failed: {}",

@@ -114,11 +114,11 @@ impl Evidence {
 
         let (objects, aside) = (dir.join("objects"), dir.with_file_name("aside"));
         fs::rename(&objects, &aside)?;
-        backup(&cli, "repair", dir, &[])?.failed(1, &["is missing", "still faulty"])?;
+        backup(&cli, "repair", dir, &[])?.failed(1, &["is missing", "still damaged"])?;
         fs::rename(&aside, &objects)?;
         let repaired = backup(&cli, "repair", dir, &["--read-all"])?;
         ensure!(
-            repaired.code == 0 && repaired.out.contains("Put back"),
+            repaired.code == 0 && repaired.out.contains("Restored"),
             "{repaired:?}"
         );
         cli.good(&["operator", "store", "check", "--read-all"])?;

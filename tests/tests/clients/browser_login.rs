@@ -78,7 +78,7 @@ async fn without_a_browser_the_providers_answer_selects_and_paces_the_flow() -> 
     // The first code gets `slow_down` at an interval of a second, and is then denied.
     let began = Instant::now();
     cli.run(&["login"])?
-        .failed(4, &["and type", "access_denied"])?;
+        .failed(4, &["and enter", "access_denied"])?;
     ensure!(began.elapsed() >= Duration::from_secs(7));
 
     // The provider refuses further codes, so the browser is the only way.
@@ -107,7 +107,7 @@ async fn without_a_browser_the_providers_answer_selects_and_paces_the_flow() -> 
         ensure!(words.len() == 1 || host == loopback.to_string(), "{link}");
         ensure!(http::get(host, path)?.body.contains("failed"));
         ensure!(login.0.wait()?.code() == Some(4));
-        line(&told, "did not let you in: access_denied")?;
+        line(&told, "denied the sign-in: access_denied")?;
     }
     farm.finish().await
 }

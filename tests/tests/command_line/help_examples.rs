@@ -75,7 +75,7 @@ const EXPECTED_FAILURES: &[(&str, &str)] = &[
     ("notify test", "no notification rules"),
     ("login", "NO_SIGN_IN"),
     ("logout", "FORBIDDEN"),
-    ("operator init", "no members"),
+    ("operator init", "no member certificates"),
     ("operator token recover", "coordinator.toml"),
     ("operator user release", "NOT_FOUND"),
     ("operator raft promote", "NOT_READY"),

@@ -76,6 +76,6 @@ pub(super) fn each_has_a_message(hosts: &Hosts) -> Result<()> {
     hosts.on("w1", "systemctl stop w2")?;
     fails(
         "oast doctor --config /tmp/w2.toml",
-        &["shared folder at `store_dir`"],
+        &["shared directory at `store_dir`"],
     )
 }

@@ -94,7 +94,7 @@ pub fn everything(farm: &Quickstart) -> Result<()> {
         let cli = if follows { &brief } else { &cli };
         let mut done = attempt(cli, &words);
         if let Ok(refused) = &done
-            && refused.err.contains("--yes says so beforehand")
+            && refused.err.contains("add --yes to confirm")
         {
             words.push("--yes".to_owned());
             done = attempt(cli, &words);

@@ -42,7 +42,8 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
                 true => "<stdin>".to_owned(),
                 false => plain(&path.display().to_string()),
             };
-            let text = crate::validate::read(&path).with_context(|| format!("read {file}"))?;
+            let text =
+                crate::validate::read(&path).with_context(|| format!("cannot read {file}"))?;
             if is_in_directory && is_pipeline_or_policy(&file, &text) {
                 listing.skipped.push(path);
                 continue;
@@ -76,8 +77,8 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
         }
         check_unread(&listing.unread, is_pruning)?;
         if is_valid && all.len() == before {
-            let message = format!("the directory {} declares no resource", path.display());
-            let hint = "resource files end in .yaml, .yml or .json; `oast resource export --dir DIR` writes those of the farm";
+            let message = format!("the directory {} declares no resources", path.display());
+            let hint = "resource files end in .yaml, .yml or .json; `oast resource export --dir DIR` exports the farm's resources";
             return Err(CliError::failed(plain(&message)).hint(hint).into());
         }
     }
@@ -152,7 +153,7 @@ fn check_duplicates(all: &[Declaration]) -> Result<(), CliError> {
                 other.file,
                 found.file
             );
-            return Err(CliError::failed(message).hint("keep one of the two"));
+            return Err(CliError::failed(message).hint("remove one of the declarations"));
         }
     }
     Ok(())
@@ -272,7 +273,7 @@ mod tests {
     fn a_directory_without_resources_is_refused() {
         for files in [&[][..], &[("README.md", b"# Notes".to_vec())][..]] {
             let error = names(directory(files).path()).unwrap_err();
-            assert!(error.contains("declares no resource"), "{error}");
+            assert!(error.contains("declares no resources"), "{error}");
         }
     }
 

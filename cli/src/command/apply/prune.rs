@@ -146,14 +146,17 @@ pub(super) async fn delete(
                 if exit == ProcessExit::Unreachable {
                     return Err(status.into());
                 }
-                note(format!("error: {named} stays: {}", plain(status.message())));
+                note(format!(
+                    "error: {named} was not deleted: {}",
+                    plain(status.message())
+                ));
                 continue;
             }
         };
         if one.kind == ResourceKind::Fleet.as_str() {
             resource::await_teardown(client, &one.name).await?;
         }
-        note(format!("{named} is deleted."));
+        note(format!("{named} was deleted."));
         for warning in &deleted.warnings {
             note(format!("warning: {}", plain(warning)));
         }
@@ -255,7 +258,7 @@ mod tests {
             "Fleet web, Repository web, Team shop, Team ads"
         );
         let error = selected(&pay, "shop", "web", false).unwrap_err();
-        assert!(error.contains("nothing of team `pay`"), "{error}");
+        assert!(error.contains("nothing for team `pay`"), "{error}");
     }
 
     #[test]

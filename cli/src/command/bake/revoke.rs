@@ -68,7 +68,7 @@ pub fn run(
 
 fn render_revocation(revoked: &RevokeOutput) -> String {
     if revoked.layers == 0 {
-        return "It was revoked already.\n".to_owned();
+        return "The layer is already revoked.\n".to_owned();
     }
     let layers = count(revoked.layers as usize, "layer");
     let mut text = format!("Revoked {layers}.\n");
@@ -78,8 +78,8 @@ fn render_revocation(revoked: &RevokeOutput) -> String {
         let _ = writeln!(text, "Step: {title} (key {key:.12}, address {address:.12})");
     }
     let lists = [
-        ("Versions that have one of them", &revoked.versions),
-        ("Runs that make them again or have failed", &revoked.runs),
+        ("Versions with these layers", &revoked.versions),
+        ("Runs that rebuild them or have failed", &revoked.runs),
     ];
     for (title, names) in lists {
         if !names.is_empty() {
@@ -106,9 +106,12 @@ mod tests {
         assert_eq!(
             render_revocation(&revoked),
             "Revoked 2 layers.\nStep: run make (key aaaaaaaaaaaa, address bbbbbbbbbbbb)\n\
-             Versions that have one of them: web:3 web:4\n"
+             Versions with these layers: web:3 web:4\n"
         );
         revoked.layers = 0;
-        assert_eq!(render_revocation(&revoked), "It was revoked already.\n");
+        assert_eq!(
+            render_revocation(&revoked),
+            "The layer is already revoked.\n"
+        );
     }
 }

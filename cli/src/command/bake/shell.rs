@@ -90,7 +90,7 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
                 }
                 None => {
                     drop(raw);
-                    return Err(CliError::failed("the connection to the shell broke").into());
+                    return Err(CliError::failed("the connection to the shell was lost").into());
                 }
             }
         }
@@ -99,7 +99,7 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
 
 fn render_banner(opened: &v1::ShellOpened) -> String {
     let text = format!(
-        "{} before step {} ({}); exit or Ctrl-D ends it, and nothing of it is kept",
+        "{} before step {} ({}); leave with exit or Ctrl-D; changes are discarded",
         plain(&opened.worker),
         opened.step,
         plain(&opened.title)

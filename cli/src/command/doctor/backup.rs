@@ -45,13 +45,9 @@ fn judge(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
             fix,
         ),
         Some(last) => {
-            let kind = if last.state_only {
-                ", the state only"
-            } else {
-                ""
-            };
+            let kind = if last.state_only { ", state only" } else { "" };
             let (age, size, by) = (ago(last.made_at_ms), bytes(last.bytes), plain(&last.by));
-            let found = format!("made {age} by {by} ({size}{kind})");
+            let found = format!("created {age} by {by} ({size}{kind})");
             match now_ms.saturating_sub(last.made_at_ms) > BACKUP_OLD_MS {
                 true => limited(found, fix),
                 false => finding("backup", PreflightOutcome::Passed, found, None),

@@ -49,7 +49,7 @@ pub(super) async fn check(members: &[String], tls_dir: Option<&Path>) -> Vec<Pre
         let answer = timeout(&SystemClock, TIMEOUT, call(address, &dialer)).await;
         match answer.unwrap_or_else(|late| Err(anyhow::anyhow!("{late}"))) {
             Ok(status) if status.code() == Code::Unauthenticated => {
-                let found = format!("{address} answers");
+                let found = format!("{address} is reachable");
                 findings.push(finding("member", PreflightOutcome::Passed, found, None));
                 let now = SystemClock.wall().as_millis() / 1000;
                 skews.extend(date(&status).map(|date| (date.abs_diff(now), address)));

@@ -29,7 +29,7 @@ pub(super) async fn examine(exe: &Path, file: &Path) -> anyhow::Result<Vec<Prefl
             .map_err(anyhow::Error::msg)?
             .parse()?)
     };
-    let keys = read().with_context(|| format!("read {}", file.display()))?;
+    let keys = read().with_context(|| format!("cannot read {}", file.display()))?;
     match ["farm", "member", "peers"]
         .iter()
         .any(|key| keys.contains_key(*key))
@@ -195,7 +195,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
                 name,
                 PreflightOutcome::Failed,
                 found,
-                Some("free space, or enlarge the disk"),
+                Some("free up space, or enlarge the disk"),
             )
         }
         Err(err) => {
@@ -230,7 +230,7 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
         name,
         PreflightOutcome::Failed,
         found,
-        Some("mount the members' shared folder at `store_dir`"),
+        Some("mount the members' shared directory at `store_dir`"),
     )
 }
 
@@ -256,7 +256,7 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
             .lines()
             .any(is_range)
     });
-    let name = "id ranges";
+    let name = "ID ranges";
     if lacking.is_empty() {
         return Some(finding(
             name,
@@ -266,7 +266,7 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
         ));
     }
     let found = format!(
-        "user {user} lacks {IDS_NEEDED} ids in {}",
+        "user {user} lacks {IDS_NEEDED} IDs in {}",
         lacking.join(" and ")
     );
     let fix =
@@ -279,7 +279,7 @@ fn check_readable(name: &str, path: &Path) -> PreflightFinding {
     match fs::read(path) {
         Ok(_) => finding(name, PreflightOutcome::Passed, shown.to_string(), None),
         Err(err) => {
-            let fix = "copy the folder that `oast operator pki issue member` wrote to this host";
+            let fix = "copy the directory that `oast operator pki issue member` wrote to this host";
             finding(
                 name,
                 PreflightOutcome::Failed,
@@ -296,7 +296,7 @@ fn certificate(dir: &Path) -> PreflightFinding {
     let bundle = match PemBundle::read(&path) {
         Ok(bundle) => bundle,
         Err(err) => {
-            let fix = "members: copy the folder that `oast operator pki issue member` wrote; workers: oast worker join";
+            let fix = "members: copy the directory that `oast operator pki issue member` wrote; workers: oast worker join";
             return finding(name, PreflightOutcome::Failed, err.to_string(), Some(fix));
         }
     };

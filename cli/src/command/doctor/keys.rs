@@ -25,7 +25,7 @@ pub(super) fn configured(config: &CoordinatorConfig) -> PreflightFinding {
             let missing = SecretError::NoEncryptionKey(key);
             (PreflightOutcome::Failed, missing.to_string())
         }
-        (Ok(_), Some(key)) => (PreflightOutcome::Passed, format!("{key}, the farm's")),
+        (Ok(_), Some(key)) => (PreflightOutcome::Passed, format!("{key}, the farm's key")),
         (Ok(keys), None) => {
             let found = format!("{}, which must match on all members", keys.preferred());
             (PreflightOutcome::Passed, found)

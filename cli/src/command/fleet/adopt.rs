@@ -43,7 +43,7 @@ pub struct AdoptArgs {
     /// TEAM/FLEET/SET if `oast apply` calls the fleet TEAM/FLEET
     #[arg(long, value_name = "FLEET/SET")]
     set: Option<String>,
-    /// The id of the fleet's team, if it has the name of a deleted team
+    /// The ID of the fleet's team, if it has the name of a deleted team
     #[arg(long, value_name = "ID")]
     team_id: Option<u64>,
     /// The fleet's first team, if that was renamed or the fleet was moved

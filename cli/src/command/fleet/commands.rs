@@ -75,7 +75,7 @@ pub async fn run(
     args: &RunCommandArgs,
 ) -> anyhow::Result<ProcessExit> {
     if args.command.is_some() && !args.argv.is_empty() {
-        let hint = "leave its name out, and write the whole program after `--`";
+        let hint = "omit its name, and write the whole program after `--`";
         let error = CliError::usage("a command of `app.commands` takes no arguments");
         return Err(error.hint(hint).into());
     }
@@ -144,7 +144,7 @@ pub async fn cancel(
     let mut execution = find(&client, fleet, id).await?;
     if !execution.ended {
         let question = format!(
-            "Stop {id} ({}) by deleting its instance? It may be left half done.",
+            "Stop {id} ({}) by deleting its instance? Its work may be left incomplete.",
             plain(&execution.command)
         );
         if !confirm(&question, args.yes)? {
@@ -233,7 +233,7 @@ async fn follow(
         .await?;
     if ended != FollowEnd::Itself {
         note(format!(
-            "\n{id} keeps going.  Come back: oast fleet commands {fleet} {id}   End it: oast fleet cancel {fleet} {id}"
+            "\n{id} is still running.\n  To follow it: oast fleet commands {fleet} {id}\n  To stop it:   oast fleet cancel {fleet} {id}"
         ));
         return Ok(ProcessExit::Interrupted);
     }
@@ -293,7 +293,7 @@ fn overview(found: &json::ListCommandsResponse) -> String {
         "STATE",
         "RELEASE",
         "CAUSE",
-        "BEGAN",
+        "STARTED",
         "TOOK",
         "NOTE",
     ];

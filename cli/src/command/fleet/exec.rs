@@ -103,7 +103,7 @@ pub async fn exec(connect: &ConnectArgs, args: &ExecArgs) -> anyhow::Result<Proc
             }
         };
         let Some(message) = message else {
-            let message = "the connection broke, so the command's outcome is unknown";
+            let message = "the connection was lost, so the command's outcome is unknown";
             return Err(CliError::new(ProcessExit::Unreachable, message).into());
         };
         match message.output {

@@ -61,8 +61,8 @@ pub async fn logs(
     args: &FleetLogsArgs,
 ) -> anyhow::Result<ProcessExit> {
     if output.format == OutputFormat::Name {
-        let error = CliError::usage("a log has no names");
-        return Err(error.hint("-o text or -o jsonl").into());
+        let error = CliError::usage("logs cannot be printed with -o name");
+        return Err(error.hint("use -o text or -o jsonl").into());
     }
     let client = connect.client()?;
     let micros = |ms: Option<u64>| ms.unwrap_or(0).saturating_mul(1000);
@@ -84,7 +84,7 @@ pub async fn logs(
                 is_empty &= found.lines.is_empty();
                 print(found, output, args)?;
             }
-            FollowEvent::Resumed => note("(the stream broke; continuing after the last line)"),
+            FollowEvent::Resumed => note("(connection lost; resuming after the last line)"),
             _ => {}
         }
         Ok(())
@@ -93,7 +93,7 @@ pub async fn logs(
         return Ok(ProcessExit::Interrupted);
     }
     if is_empty {
-        note("No line matches.");
+        note("No log lines match.");
     }
     Ok(ProcessExit::Ok)
 }

@@ -14,9 +14,9 @@ use crate::output::{DECLINED, OutputArgs, confirm};
 /// Arguments of `oast fleet promote`.
 #[derive(Debug, clap::Args)]
 pub struct PromoteFleetArgs {
-    /// Fleet whose stable version to take
+    /// Fleet whose stable version is deployed
     from: String,
-    /// Fleet to roll it out to
+    /// Fleet to deploy it to
     to: String,
     #[command(flatten)]
     policy: OverrideArgs,
@@ -42,7 +42,7 @@ pub async fn promote(
     if to.good == version && is_idle {
         let (name, text) = (
             to.name.clone(),
-            format!("Fleet {} runs {version} already.\n", to.name),
+            format!("Fleet {} already runs {version}.\n", to.name),
         );
         output.one(&name, &json::Fleet::from(to), || text)?;
         return Ok(ProcessExit::Ok);

@@ -55,7 +55,7 @@ pub struct RevokeImageArgs {
     /// Reason to record with the revocation
     #[arg(long)]
     reason: String,
-    /// Immediately roll back every fleet that runs it to its last good version
+    /// Immediately roll back every fleet that runs it to its last stable version
     #[arg(long)]
     rollback: bool,
     /// Skip the confirmation
@@ -138,9 +138,9 @@ pub async fn promote(args: &PromoteImageArgs) -> anyhow::Result<ProcessExit> {
 /// Points a channel to its previous version.
 pub async fn revert(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
     let Some((image, channel)) = args.channel.split_once('@') else {
-        let message = format!("`{}` names no channel", args.channel);
+        let message = format!("`{}` is not a channel", args.channel);
         return Err(CliError::usage(message)
-            .hint("one looks like web@stable")
+            .hint("write it as IMAGE@CHANNEL, such as web@stable")
             .into());
     };
     let client = args.connect.client()?;
@@ -158,8 +158,7 @@ pub async fn revert(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
 pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let version = get(&client, &args.version).await?.version;
-    let question =
-        format!("Revoke {version}, so that nothing more is made of it or rolled out from it?");
+    let question = format!("Revoke {version}, and block new builds and rollouts from it?");
     if !confirm(&question, args.yes)? {
         return Ok(DECLINED);
     }
@@ -177,7 +176,7 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
         .await?;
     let fleets = revoked.fleets.clone();
     let mut text = match revoked.versions.as_slice() {
-        [] => format!("{version} was revoked already\n"),
+        [] => format!("{version} is already revoked\n"),
         versions => format!("revoked: {}\n", versions.join(", ")),
     };
     if !revoked.other_teams.is_empty() {
@@ -196,14 +195,14 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
         }
         if fleet.back_to.is_empty() {
             note(format!(
-                "Fleet {} has no good version to return to: roll out a new one.",
+                "Fleet {} has no stable version to return to: roll out a new one.",
                 fleet.fleet
             ));
             continue;
         }
         if !args.rollback {
             note(format!(
-                "Bring it back: oast rollout rollback {} --to {}",
+                "To roll back: oast rollout rollback {} --to {}",
                 fleet.fleet, fleet.back_to
             ));
             continue;
@@ -263,7 +262,7 @@ pub async fn restore(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
             async move { member.images().revoke_version(request).await }
         })
         .await?;
-    let text = format!("{} may be used again\n", args.version);
+    let text = format!("{} can be used again\n", args.version);
     output_of(args.output, &args.version, restored, text)?;
     Ok(ProcessExit::Ok)
 }
@@ -325,7 +324,7 @@ pub async fn delete(args: &DeleteImageArgs) -> anyhow::Result<ProcessExit> {
             async move { member.images().delete_version(request).await }
         })
         .await?;
-    let text = format!("{id} is deleted\n");
+    let text = format!("{id} was deleted\n");
     args.output
         .one(&id, &json::ImageVersion::from(version), || text)?;
     let image = id.split(':').next().unwrap_or_default();
@@ -368,7 +367,7 @@ async fn delete_channel(
         })
         .await?;
     version.channels.retain(|other| other != channel);
-    let text = format!("channel {place} is deleted; {kept} is kept\n");
+    let text = format!("channel {place} was deleted; {kept} is kept\n");
     args.output
         .one(place, &json::ImageVersion::from(version), || text)?;
     Ok(ProcessExit::Ok)
@@ -386,5 +385,5 @@ fn render_affected_fleets(fleets: &[v1::AffectedFleet]) -> String {
             fleet.back_to.clone(),
         ]
     });
-    table(["FLEET", "RUNS IT ON", "NAMES", "GOOD BEFORE"], rows)
+    table(["FLEET", "RUNNING ON", "NAMES", "ROLLBACK TO"], rows)
 }

@@ -72,8 +72,10 @@ impl ChecksumArgs {
         let [text, signature] = side_files(file);
         for path in [file, &text, &signature] {
             if !force && path.symlink_metadata().is_ok() {
-                let message = format!("{} is there already", path.display());
-                return Err(CliError::failed(message).hint("--force replaces it").into());
+                let message = format!("{} already exists", path.display());
+                return Err(CliError::failed(message)
+                    .hint("add --force to overwrite it")
+                    .into());
             }
         }
         let signer = match &self.checksum_key {
@@ -108,7 +110,7 @@ impl PlannedChecksum {
     pub fn write(self) -> anyhow::Result<()> {
         let shown = self.file.display();
         note(format!("Hashing {shown} for its checksum."));
-        let hasher = hash_file(&self.file).with_context(|| format!("read {shown}"))?;
+        let hasher = hash_file(&self.file).with_context(|| format!("cannot read {shown}"))?;
         let (signed, key) = match self.signer {
             ChecksumSigner::User { subject, key } => {
                 (hasher.sign(&self.name, &subject, &key), key.public().id())
@@ -127,7 +129,7 @@ impl PlannedChecksum {
             (&text, signed.text.into_bytes()),
             (&signature, signed.signature),
         ] {
-            fs::write(path, bytes).with_context(|| format!("write {}", path.display()))?;
+            fs::write(path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
         }
         note(format!("Key {key} signed {}.", text.display()));
         Ok(())
@@ -164,7 +166,8 @@ fn side_files(file: &Path) -> [PathBuf; 2] {
 }
 
 fn read_key(path: &Path) -> anyhow::Result<SigningKey> {
-    let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    let text =
+        fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     SigningKey::read(Secret::new(text).expose()).map_err(|why| {
         CliError::usage(format!("{} is not a private key: {why}", path.display())).into()
     })

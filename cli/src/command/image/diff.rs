@@ -124,9 +124,9 @@ fn side(subject: &ImageArgument, sizes: ImageSizes) -> DiffSide {
 fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<DiffOutput> {
     let (ImageArgument::Version(old), ImageArgument::Version(new)) = (from, to) else {
         return Err(CliError::usage(
-            "--packages compares what the farm has recorded, and a file has no record",
+            "--packages compares what the farm has recorded, and the farm has no record of a file",
         )
-        .hint("leave --packages out: files are looked into")
+        .hint("omit --packages to compare the contents")
         .into());
     };
     let list = |version: &v1::ImageVersion| -> Vec<(String, String, String)> {

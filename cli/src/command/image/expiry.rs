@@ -97,7 +97,7 @@ fn render(expiry: &v1::Expiry, preview: Option<u32>) -> String {
         text.push_str(&table(heads, rows));
     }
     if text.is_empty() {
-        text.push_str("No deleted version is left in a gallery.\n");
+        text.push_str("No deleted versions remain in a gallery.\n");
     }
     text
 }
@@ -133,11 +133,11 @@ pub async fn await_removal(
                     "warning: the gallery still has {version} ({state}) {reason}"
                 ));
             }
-            note("The farm keeps trying; `oast image expiry` shows how far it is.");
+            note("The farm keeps trying; `oast image expiry` shows the progress.");
             return Ok(false);
         }
         if !std::mem::replace(&mut is_announced, true) {
-            note("Deleting the gallery copies. That goes on if you stop waiting.");
+            note("Deleting the gallery copies. This continues if you stop waiting.");
         }
         SystemClock.sleep(REMOVAL_POLL).await;
     }

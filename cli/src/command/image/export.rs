@@ -108,13 +108,13 @@ pub fn variables(
     });
     if file.symlink_metadata().is_ok() && !force {
         return Err(
-            CliError::failed(format!("{} is there already", file.display()))
-                .hint("--force replaces it")
+            CliError::failed(format!("{} already exists", file.display()))
+                .hint("add --force to overwrite it")
                 .into(),
         );
     }
     let text = format!("{}\n", serde_json::to_string_pretty(&variables)?);
-    std::fs::write(file, text).with_context(|| format!("write {}", file.display()))?;
+    std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))?;
     note(format!("{} in {}", version.version, file.display()));
     Ok(ProcessExit::Ok)
 }
@@ -128,18 +128,20 @@ pub async fn export(
     force: bool,
 ) -> anyhow::Result<ProcessExit> {
     if file.is_dir() {
-        return Err(CliError::usage(format!("{} is a folder", file.display()))
-            .hint(format!(
-                "-o {}",
-                file.join(format!("{}.{}", version.replace(':', "-"), format.word()))
-                    .display()
-            ))
-            .into());
+        return Err(
+            CliError::usage(format!("{} is a directory", file.display()))
+                .hint(format!(
+                    "-o {}",
+                    file.join(format!("{}.{}", version.replace(':', "-"), format.word()))
+                        .display()
+                ))
+                .into(),
+        );
     }
     if file.symlink_metadata().is_ok() && !force {
         return Err(
-            CliError::failed(format!("{} is there already", file.display()))
-                .hint("--force replaces it")
+            CliError::failed(format!("{} already exists", file.display()))
+                .hint("add --force to overwrite it")
                 .into(),
         );
     }
@@ -203,7 +205,8 @@ async fn convert(
     let failed = |err| failure(&draft.wanted, err);
     match format {
         ExportFormat::Tar => {
-            let raw = Utf8Path::from_path(&raw).context("the folder's name is not UTF-8")?;
+            let raw =
+                Utf8Path::from_path(&raw).context("the directory's name is not valid UTF-8")?;
             let disk = DiskReader::open(raw)?;
             let root = disk.root.as_ref();
             let root =
@@ -336,7 +339,7 @@ impl PartialFile {
         self.length = self.length.saturating_add(by);
         anyhow::ensure!(
             self.length <= self.expected,
-            "the farm sent more than the {} it had said",
+            "the farm sent more than the announced {}",
             self.expected
         );
         Ok(())
@@ -345,18 +348,18 @@ impl PartialFile {
     fn finish(self, header: &v1::ExportHeader, force: bool) -> anyhow::Result<(u64, blake3::Hash)> {
         anyhow::ensure!(
             self.length == self.expected,
-            "the disk was cut short: {} of {} came; start again",
+            "the download is incomplete: received {} of {}; try again",
             bytes(self.length),
             bytes(self.expected)
         );
         let hash = self.hasher.finalize();
         if !header.digest.is_empty() && hash.to_hex().as_str() != header.digest {
             let message = format!(
-                "what came has blake3 {hash}, the farm has {}: nothing was kept",
+                "the download has the BLAKE3 hash {hash} instead of {}, so it was discarded",
                 header.digest
             );
             return Err(CliError::failed(message)
-                .hint("start again; if it stays so, the artifact store is damaged")
+                .hint("try again; if the error persists, the artifact store is damaged")
                 .into());
         }
         let length = self.length;
@@ -397,11 +400,11 @@ impl Drop for PartialFile {
 fn failure(file: &Path, err: io::Error) -> anyhow::Error {
     if err.kind() == io::ErrorKind::StorageFull || err.kind() == io::ErrorKind::QuotaExceeded {
         let message = format!(
-            "the disk is full while writing {}: nothing was kept",
+            "no space is left to write {}, so it was discarded",
             file.display()
         );
         return CliError::failed(message)
-            .hint("free some space, or write elsewhere with --file")
+            .hint("free up space, or write elsewhere with --file")
             .into();
     }
     anyhow::Error::new(err).context(format!("write {}", file.display()))
@@ -462,7 +465,7 @@ mod tests {
     fn what_is_short_or_wrong_leaves_nothing() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("disk.raw");
-        for (data, why) in [(&b"dis"[..], "cut short"), (&b"dusk"[..], "blake3")] {
+        for (data, why) in [(&b"dis"[..], "incomplete"), (&b"dusk"[..], "BLAKE3")] {
             let mut draft = PartialFile::new(&file).expect("a draft");
             draft.prepare(4).expect("prepare");
             draft.data(data).expect("data");
@@ -491,7 +494,7 @@ mod tests {
     #[test]
     fn a_full_disk_is_said_in_words() {
         let err = failure(Path::new("x"), io::Error::from(io::ErrorKind::StorageFull));
-        assert!(err.to_string().contains("the disk is full"), "{err}");
+        assert!(err.to_string().contains("no space is left"), "{err}");
     }
 
     #[test]

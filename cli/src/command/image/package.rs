@@ -102,7 +102,7 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         false => table(heading, rows),
     };
     if found.truncated {
-        text.push_str("Further matches are left out; search for a longer name or a version.\n");
+        text.push_str("Further matches are omitted; search for a longer name or a version.\n");
     }
     for (label, names) in [
         ("Not currently observed", &found.unseen),

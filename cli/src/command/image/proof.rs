@@ -110,7 +110,7 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
             let client = args.connect.client()?;
             let found = get(&client, version).await?;
             if let Some(why) = super::export::revocation_message(&found) {
-                note(format!("{why}. What follows says only where it came from."));
+                note(format!("{why}. The following only shows its origin."));
             }
             let (key, own) = match keys {
                 Some(keys) => {
@@ -147,10 +147,10 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
 fn render_verdict(verdict: &VerifyOutput) -> String {
     let mut text = String::new();
     for line in &verdict.proved {
-        let _ = writeln!(text, "proved: {line}");
+        let _ = writeln!(text, "verified: {line}");
     }
     if verdict.key_of_the_farm {
-        text += "The key is the one that this farm shows: it proves that nothing was changed since. Give --key FILE to prove who signed.\n";
+        text += "The key came from this farm, so this only proves that nothing has changed.\nPass --key FILE to verify the signer.\n";
     }
     text.push('\n');
     let build = &verdict.statement.predicate.build_definition;
@@ -193,8 +193,8 @@ pub async fn signed_provenance(client: &FarmClient, version: &str) -> anyhow::Re
 
 async fn farm_key(client: &FarmClient, version: &str) -> anyhow::Result<VerifyingKey> {
     let pem = document_of(client, version, "key").await?;
-    let pem = String::from_utf8(pem).context("the farm's key is no text")?;
-    VerifyingKey::read(&pem).context("read the farm's key")
+    let pem = String::from_utf8(pem).context("the farm's key is not valid UTF-8")?;
+    VerifyingKey::read(&pem).context("cannot read the farm's key")
 }
 
 async fn verify_from_farm(
@@ -264,8 +264,8 @@ fn verify_from_files(args: &VerifyArgs, key: &VerifyingKey) -> anyhow::Result<Ve
 
 fn verify_evidence(what: &str, evidence: ImageEvidence<'_>) -> anyhow::Result<VerifiedClaims> {
     verify(evidence).map_err(|err| {
-        CliError::failed(format!("{what} is not proved: {err}"))
-            .hint("do not use it before that is explained; `oast image show` names the run that made it")
+        CliError::failed(format!("{what} could not be verified: {err}"))
+            .hint("do not use it until you know the cause; `oast image show` names the run that built it")
             .into()
     })
 }
@@ -295,13 +295,13 @@ async fn document_of(
         }
         anyhow::ensure!(
             bytes.len() as u64 <= DOCUMENT_MAX,
-            "the farm sends more than a document has"
+            "the farm sent more data than the document's size"
         );
     }
     let header = header.context("the farm sent no header before the document")?;
     anyhow::ensure!(
         header.size == bytes.len() as u64 && header.digest == blake3::hash(&bytes).to_string(),
-        "the document did not arrive as it was sent; try again"
+        "the document was damaged in transit; try again"
     );
     Ok(bytes)
 }
@@ -359,26 +359,26 @@ const FORMS: [(&[u8], &str, &str); 7] = [
         "a dynamic VHD",
         "qemu-img convert -O raw FILE disk.raw",
     ),
-    (b"\x1f\x8b", "packed by gzip", "gunzip FILE"),
-    (b"\xfd7zXZ", "packed by xz", "unxz FILE"),
-    (b"\x28\xb5\x2f\xfd", "packed by zstd", "unzstd FILE"),
+    (b"\x1f\x8b", "compressed with gzip", "gunzip FILE"),
+    (b"\xfd7zXZ", "compressed with xz", "unxz FILE"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "unzstd FILE"),
 ];
 
 /// blake3 of a disk in a file; a VHD's footer is not part of the disk.
 fn hash_of_file(path: &Path) -> anyhow::Result<String> {
-    let mut file = File::open(path).with_context(|| format!("open {}", path.display()))?;
+    let mut file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     let mut head = Vec::new();
     let read = (&file).take(8).read_to_end(&mut head);
     read.and_then(|_| file.rewind())
-        .with_context(|| format!("read {}", path.display()))?;
+        .with_context(|| format!("cannot read {}", path.display()))?;
     if let Some((_, form, way)) = FORMS.iter().find(|(begins, ..)| head.starts_with(begins)) {
         // The bytes differ although the disk may be the same, so this is not evidence of tampering.
         let message = format!(
-            "{} is {form}, and what was signed is the raw disk",
+            "{} is {form}, but the signature covers the raw disk",
             path.display()
         );
         let way = way.replace("FILE", &path.display().to_string());
-        let hint = format!("make one of it first: {way}");
+        let hint = format!("convert it first: {way}");
         return Err(CliError::usage(message).hint(hint).into());
     }
     let len = file.metadata()?.len();
@@ -388,7 +388,7 @@ fn hash_of_file(path: &Path) -> anyhow::Result<String> {
     };
     let mut hasher = blake3::Hasher::new();
     std::io::copy(&mut file.take(disk), &mut hasher)
-        .with_context(|| format!("read {}", path.display()))?;
+        .with_context(|| format!("cannot read {}", path.display()))?;
     Ok(hasher.finalize().to_string())
 }
 
@@ -400,7 +400,7 @@ fn expected_signer(envelope: &[u8], keys: &[VerifyingKey]) -> VerifyingKey {
 fn read_keys(path: &Path) -> anyhow::Result<Vec<VerifyingKey>> {
     let text = String::from_utf8_lossy(&read(path)?).into_owned();
     VerifyingKey::read_all(&text).map_err(|err| {
-        CliError::usage(format!("{} is no public key: {err}", path.display())).into()
+        CliError::usage(format!("{} is not a public key: {err}", path.display())).into()
     })
 }
 
@@ -408,7 +408,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read =
         File::open(path).and_then(|file| file.take(DOCUMENT_MAX + 1).read_to_end(&mut bytes));
-    read.with_context(|| format!("read {}", path.display()))?;
+    read.with_context(|| format!("cannot read {}", path.display()))?;
     anyhow::ensure!(
         bytes.len() as u64 <= DOCUMENT_MAX,
         "{} is too large for a document",

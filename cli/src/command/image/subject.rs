@@ -46,8 +46,8 @@ impl ImageArgument {
         if is_file(text) {
             let path = Utf8PathBuf::from(text);
             if !path.is_file() {
-                return Err(CliError::failed(format!("{path} is no file"))
-                    .hint("give an image of the farm as NAME, [TEAM/]NAME:VERSION or [TEAM/]NAME@CHANNEL")
+                return Err(CliError::failed(format!("{path} is not a file"))
+                    .hint("name one of the farm's images as NAME, [TEAM/]NAME:VERSION or [TEAM/]NAME@CHANNEL")
                     .into());
             }
             return Ok(ImageArgument::File(path));
@@ -86,10 +86,10 @@ impl ImageArgument {
                 let folder = tempfile::Builder::new()
                     .prefix("oast-image-")
                     .tempdir()
-                    .context("make a temporary folder for the disk (TMPDIR says where)")?;
+                    .context("cannot create a temporary directory for the disk in TMPDIR")?;
                 let path = Utf8PathBuf::from_path_buf(folder.path().join("disk.raw"));
                 let path = path.map_err(|path| {
-                    CliError::usage(format!("TMPDIR is no UTF-8: {}", path.display()))
+                    CliError::usage(format!("TMPDIR is not valid UTF-8: {}", path.display()))
                 })?;
                 export::fetch(client, &version.version, path.as_std_path()).await?;
                 (path, Some(folder))

@@ -33,7 +33,7 @@ impl BrowserLogin {
         port: u16,
     ) -> anyhow::Result<BrowserLogin> {
         let listener = LoopbackListener::bind(port).await;
-        let listener = listener.with_context(|| format!("listen on 127.0.0.1:{port}"))?;
+        let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
         let verifier = Secret::new(random_value());
         let begun = client.call(|member| {
             let browser = Some(v1::BrowserSignIn {
@@ -76,7 +76,7 @@ impl BrowserLogin {
             let error = CliError::new(ProcessExit::Denied, "the browser did not return in time");
             return Err(error.hint(hint).into());
         };
-        let (answer, browser) = arrived.context("wait for the browser")?;
+        let (answer, browser) = arrived.context("cannot wait for the browser")?;
         let outcome = self.redeem(client, answer).await;
         let text = match &outcome {
             Ok(signed_in) => format!("Signed in as {}. You can close this tab.", signed_in.name),
@@ -92,7 +92,7 @@ impl BrowserLogin {
         answer: Result<String, String>,
     ) -> anyhow::Result<v1::SignedIn> {
         let code = answer.map_err(|why| {
-            let message = format!("the provider did not let you in: {}", plain(&why));
+            let message = format!("the provider denied the sign-in: {}", plain(&why));
             CliError::new(ProcessExit::Denied, message)
         })?;
         let finished = client.call(|member| {

@@ -30,7 +30,7 @@ pub(super) async fn finish(
     begun: &v1::BeginSignInResponse,
 ) -> anyhow::Result<v1::SignedIn> {
     note(plain(&format!(
-        "Open {} and type {}",
+        "Open {} and enter {}",
         begun.page, begun.code
     )));
     if !begun.whole_page.is_empty() {
@@ -58,5 +58,5 @@ pub(super) async fn finish(
         }
     }
     let error = CliError::new(ProcessExit::Denied, "the code was not entered in time");
-    Err(error.hint("begin again: oast login").into())
+    Err(error.hint("run `oast login` again").into())
 }

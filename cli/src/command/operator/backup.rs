@@ -43,7 +43,7 @@ pub enum BackupCommand {
     },
     /// Read a whole backup, and name what is missing or damaged (offline)
     Verify(BackupVerifyArgs),
-    /// Put missing and damaged objects back into a running farm's store
+    /// Restore missing and damaged objects to a running farm's store
     ///
     /// It runs `oast operator store check`, and sends each faulty object that any backup in the
     /// directory has. Nothing else in the farm changes.
@@ -155,7 +155,7 @@ async fn save(
     }
     if let Some(keep) = args.keep {
         let removed = backups.prune(keep, &summary.id);
-        let removed = removed.context("the backup is saved, but older ones were not removed")?;
+        let removed = removed.context("the backup was saved, but older ones were not removed")?;
         if output.is_text() && !removed.is_empty() {
             note(format!("Removed {}.", count(removed.len(), "older backup")));
         }
@@ -164,10 +164,10 @@ async fn save(
         true => {
             "a restore works without logs, so the backup counts as complete, and the next one in this directory does not report them again"
         }
-        false => "`oast operator store check` says how to repair or remove what needs them",
+        false => "`oast operator store check` shows how to repair or remove the affected records",
     };
     let lacking = [made.gaps, made.newly_lost_logs].concat();
-    report::fail_on(&lacking, "the backup is saved, but the farm lacks", hint)
+    report::fail_on(&lacking, "the backup was saved, but the farm lacks", hint)
 }
 
 async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
@@ -223,7 +223,7 @@ async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<P
     }
     let hint = match summary.relies_on {
         Some(_) => "`oast operator store check` says whether the farm still needs them",
-        None => "`oast operator backup create DIR --recheck` fetches again what the farm still has",
+        None => "`oast operator backup create DIR --recheck` fetches the files that the farm still has",
     };
     report::fail_on(&gaps, "the backup lacks", hint)
 }

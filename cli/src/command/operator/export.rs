@@ -16,9 +16,9 @@ use crate::output::{DECLINED, OutputArgs, ago, confirm, note, table};
 /// Inspect the export of the farm's records
 #[derive(Debug, clap::Subcommand)]
 pub enum ExportCommand {
-    /// List the destinations, with the records that wait and those that were lost
+    /// List the destinations, with their pending and lost records
     List,
-    /// Drop a destination's position and the records that wait for it
+    /// Remove a destination's position and its pending records
     Forget {
         /// The destination
         #[arg(value_parser = PossibleValuesParser::new(ExportTarget::ALL.map(ExportTarget::as_str)))]
@@ -101,7 +101,7 @@ async fn forget(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let question =
-        format!("Forget the export to {destination}? The records that wait are never sent.");
+        format!("Forget the export to {destination}? Its pending records will never be sent.");
     if !confirm(&question, yes)? {
         return Ok(DECLINED);
     }
@@ -115,7 +115,7 @@ async fn forget(
     });
     forgotten.await?;
     note(format!(
-        "The export to {destination} is forgotten. A leader that has its keys starts a new one."
+        "Removed the export to {destination}. A leader that is configured for it starts a new one."
     ));
     Ok(ProcessExit::Ok)
 }

@@ -62,8 +62,8 @@ pub async fn run(
     let mut members = MembersArgs::read(dir)?;
     let from_flags = args.name.as_deref().zip(connect.addresses());
     let Some((farm, mut addresses)) = members.farm().or(from_flags) else {
-        let message = format!("no members were issued in {}", dir.display());
-        let hint = "`oast operator pki init` and `oast operator pki issue member` come first; --dir says where they wrote";
+        let message = format!("{} contains no member certificates", dir.display());
+        let hint = "run `oast operator pki init` and `oast operator pki issue member` first, or pass their directory as --dir";
         return Err(CliError::new(ProcessExit::NotFound, message)
             .hint(hint)
             .into());
@@ -74,12 +74,13 @@ pub async fn run(
     }
     let read = |name: &str| -> anyhow::Result<String> {
         let path = dir.join(name);
-        fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))
+        fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     };
     let ca = read(CA_FILE)?;
     context::check_writable()?;
     let pending = dir.join(PENDING_TOKEN);
-    let admin = pending_token(&pending).with_context(|| format!("write {}", pending.display()))?;
+    let admin =
+        pending_token(&pending).with_context(|| format!("cannot write {}", pending.display()))?;
     let hash = |token: &Secret<String>| Digest::of(token.expose().as_bytes()).to_string();
     let request = v1::InitFarmRequest {
         name: farm.clone(),
@@ -101,10 +102,10 @@ pub async fn run(
             Err(late) => late.to_string(),
         };
         if clock.monotonic() > end {
-            let message = format!("the members do not answer: {why}");
+            let message = format!("the members did not respond: {why}");
             return Err(CliError::new(ProcessExit::Unreachable, message)
                 .hint(format!(
-                    "they are at {}: `systemctl status oast-coordinator` and `journalctl -u oast-coordinator` on each tell more",
+                    "check `systemctl status oast-coordinator` and `journalctl -u oast-coordinator` on each of {}",
                     addresses.join(", ")
                 ))
                 .into());
@@ -116,7 +117,7 @@ pub async fn run(
     let name = context::unused_name(&farm, &admin)?;
     context::save_context(&name, &addresses, &admin, team, Some(ca.clone()))?;
     members.mark_bootstrapped(dir)?;
-    fs::remove_file(&pending).with_context(|| format!("remove {}", pending.display()))?;
+    fs::remove_file(&pending).with_context(|| format!("cannot remove {}", pending.display()))?;
     if let Some(team) = &first_team {
         let known = FarmClient::with_trust(&addresses, Some(&admin), &TlsTrust::trusting(&ca)?)?;
         let request = v1::ApplyResourceRequest {
@@ -134,10 +135,10 @@ pub async fn run(
     }
     let json = serde_json::json!({ "farm": farm, "members": addresses, "context": name });
     output.one(&farm, &json, || {
-        format!("Farm {farm} has begun, and you are its administrator.\n")
+        format!("Farm {farm} is initialized, and you are its administrator.\n")
     })?;
     note(format!(
-        "Commands talk to it from now on (context `{name}`). Next, for each worker: oast operator worker-token create --name NAME"
+        "Switched to its context, `{name}`. Next, for each worker: oast operator worker-token create --name NAME"
     ));
     Ok(ProcessExit::Ok)
 }
@@ -168,7 +169,7 @@ pub async fn recover(
     let config: CoordinatorConfig = load(Some(config), &COMMON_ENV, &process_env)?;
     let secret = &config.peer_token_file;
     let secret =
-        fs::read_to_string(secret).with_context(|| format!("read {}", secret.display()))?;
+        fs::read_to_string(secret).with_context(|| format!("cannot read {}", secret.display()))?;
     let token = random::token();
     let name = match name {
         Some(name) => name.to_owned(),
@@ -187,8 +188,8 @@ pub async fn recover(
     let client = match &config.tls {
         Some(tls) => {
             let path = tls.dir.join(CA_FILE);
-            let ca =
-                fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+            let ca = fs::read_to_string(&path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
             let host = config.advertise.clone().or_else(|| {
                 let own = config.peers.get(&config.member.to_string());
                 own.cloned()
@@ -208,6 +209,6 @@ pub async fn recover(
         .await?;
     let json = serde_json::json!({ "name": name, "token": token.expose() });
     output.one(token.expose(), &json, || format!("{}\n", token.expose()))?;
-    note("This is a token of an administrator. Keep it: oast context set NAME --addr HOST:PORT");
+    note("This is an administrator token. To save it: oast context set NAME --addr HOST:PORT");
     Ok(ProcessExit::Ok)
 }

@@ -18,7 +18,7 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
     /// Directory shared by all members and inaccessible to workers
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "DIR")]
     to: PathBuf,
 }
 

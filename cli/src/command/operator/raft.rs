@@ -24,7 +24,7 @@ pub enum RaftCommand {
     },
     /// Promote a learner to voter; refused until it has caught up
     Promote {
-        /// The member's id
+        /// The member's ID
         #[arg(value_name = "ID")]
         member: u64,
         /// Voter to remove in the same change
@@ -34,9 +34,9 @@ pub enum RaftCommand {
         #[arg(long, requires = "replace")]
         disk_lost: bool,
     },
-    /// Remove a member permanently; its id is never reused
+    /// Remove a member permanently; its ID is never reused
     RemovePeer {
-        /// The member's id
+        /// The member's ID
         #[arg(value_name = "ID")]
         member: u64,
         /// Skip the confirmation
@@ -48,7 +48,7 @@ pub enum RaftCommand {
     },
     /// Transfer leadership to another member
     TransferLeader {
-        /// The member's id [default: the leader chooses]
+        /// The member's ID [default: the leader chooses]
         #[arg(value_name = "ID")]
         member: Option<u64>,
     },
@@ -88,7 +88,7 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
     output.one(&found.leader.to_string(), &found, || {
         let leader = match found.leader {
             0 => "no leader".to_owned(),
-            leader => format!("member {leader} leads"),
+            leader => format!("member {leader} is the leader"),
         };
         format!("{}\nterm {}: {leader}\n", peers(&found.peers), found.term)
     })?;
@@ -126,7 +126,15 @@ fn peers(peers: &[json::Peer]) -> String {
             truncated: &[],
         },
         [
-            "MEMBER", "ADDRESS", "ROLE", "VOTES", "MATCHED", "LAG", "ANSWERS", "CLOCK", "VERSION",
+            "MEMBER",
+            "ADDRESS",
+            "ROLE",
+            "VOTES",
+            "MATCHED",
+            "LAG",
+            "REACHABLE",
+            "CLOCK",
+            "VERSION",
             "COMMIT",
         ],
         rows,
@@ -155,11 +163,11 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
     let found = json::RaftStatus::from(found);
     output.one(&found.role, &found, || {
         let clock = match found.skew_ms {
-            None => "not measured: too few members answer".to_owned(),
+            None => "not measured: too few members respond".to_owned(),
             Some(ms) if found.barred => {
-                format!("{ms:+}ms: too far from the others', so this member does not lead")
+                format!("{ms:+}ms: too far from the other clocks, so this member cannot lead")
             }
-            Some(ms) => format!("{ms:+}ms from most voters'"),
+            Some(ms) => format!("{ms:+}ms from most voters"),
         };
         let facts = facts(&[
             ("Member", found.member.to_string()),
@@ -168,7 +176,7 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
             (
                 "Leader",
                 match found.leader {
-                    0 => "nobody".to_owned(),
+                    0 => "none".to_owned(),
                     leader => leader.to_string(),
                 },
             ),
@@ -178,9 +186,9 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
             (
                 "Change",
                 match (found.changing, found.outgoing.is_empty()) {
-                    (false, _) => "none under way".to_owned(),
-                    (true, true) => "under way".to_owned(),
-                    (true, false) => format!("under way from voters {}", ids(&found.outgoing)),
+                    (false, _) => "none".to_owned(),
+                    (true, true) => "in progress".to_owned(),
+                    (true, false) => format!("in progress from voters {}", ids(&found.outgoing)),
                 },
             ),
             ("Log", format!("{} to {}", found.first, found.last)),
@@ -192,7 +200,7 @@ async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Pro
                 "History",
                 match found.history_missing {
                     0 => String::new(),
-                    missing => format!("{missing} records are still fetched"),
+                    missing => format!("{missing} records are still being fetched"),
                 },
             ),
             ("Clock", clock),
@@ -260,8 +268,8 @@ async fn promote(
         .await?;
     let json = serde_json::json!({ "member": member, "replaced": replace });
     output.one(&member.to_string(), &json, || match replace {
-        None => format!("member {member} votes\n"),
-        Some(old) => format!("member {member} votes in the place of member {old}\n"),
+        None => format!("member {member} is now a voter\n"),
+        Some(old) => format!("member {member} replaced member {old} as a voter\n"),
     })?;
     Ok(ProcessExit::Ok)
 }
@@ -313,7 +321,7 @@ async fn transfer(
         .await?;
     let json = serde_json::json!({ "leader": done.leader });
     output.one(&done.leader.to_string(), &json, || {
-        format!("member {} leads\n", done.leader)
+        format!("member {} is the leader\n", done.leader)
     })?;
     Ok(ProcessExit::Ok)
 }

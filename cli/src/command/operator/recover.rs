@@ -53,7 +53,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     output.one(&cluster, &json, || {
         let mut shown = lines(&done.found);
         shown.push(("new cluster", cluster.clone()));
-        shown.push(("goes on from", format!("number {}", done.begun)));
+        shown.push(("continues from", format!("number {}", done.begun)));
         facts(&shown)
     })?;
     if output.is_text() {
@@ -64,7 +64,7 @@ pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
             ));
         }
         note(format!(
-            "Member {} is the only voter now. Start it, then add new members: oast operator raft add-learner HOST:PORT",
+            "Member {} is now the only voter. Start it, then add new members: oast operator raft add-learner HOST:PORT",
             done.found.member
         ));
     }

@@ -52,14 +52,14 @@ pub enum SnapshotCommand {
         /// Data directory of the member; must be absent or empty
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
-        /// Id of the member
+        /// The member's ID
         #[arg(long, value_name = "ID", default_value_t = 1)]
         member: u64,
         /// All members of the new cluster, each as ID=HOST:PORT, or as ID if every configuration lists
         /// it under `peers` [default: this one alone]
         #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_member)]
         members: Vec<(u64, Option<String>)>,
-        /// Cluster id printed by the first restore; required for each further member
+        /// Cluster ID printed by the first restore; required for each further member
         #[arg(long, value_name = "ID")]
         cluster_id: Option<ClusterId>,
     },
@@ -127,15 +127,15 @@ async fn save(
 ) -> anyhow::Result<ProcessExit> {
     if file.exists() {
         return Err(
-            CliError::usage(format!("{} exists already", file.display()))
-                .hint("name another file: a snapshot never replaces one")
+            CliError::usage(format!("{} already exists", file.display()))
+                .hint("choose another name; a snapshot never overwrites a file")
                 .into(),
         );
     }
     let client = connect.client()?;
     let name = file
         .file_name()
-        .ok_or_else(|| CliError::usage("name a file to save into"))?;
+        .ok_or_else(|| CliError::usage("the path has no file name"))?;
     let partial = file.with_file_name(format!("{}.part", name.to_string_lossy()));
     let mut attempt = 1;
     loop {
@@ -154,14 +154,14 @@ async fn save(
     }
     // Verify the file from disk before reporting success.
     let contents = inspect(&partial)?;
-    fs::rename(&partial, file).with_context(|| format!("name {}", file.display()))?;
+    fs::rename(&partial, file).with_context(|| format!("cannot rename {}", file.display()))?;
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
     };
     File::open(folder)
         .and_then(|folder| folder.sync_all())
-        .context("sync the folder of the snapshot")?;
+        .context("cannot sync the snapshot's directory")?;
     show(file, &contents, output)?;
     Ok(ProcessExit::Ok)
 }
@@ -280,7 +280,7 @@ fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<Process
             ("data directory", plan.directory.display().to_string()),
             ("cluster", cluster.clone()),
             ("restored to", format!("number {}", made.kept)),
-            ("goes on from", format!("number {}", made.begun)),
+            ("continues from", format!("number {}", made.begun)),
         ])
     })?;
     if output.is_text() {

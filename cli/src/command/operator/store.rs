@@ -20,7 +20,7 @@ pub enum StoreCommand {
     Status,
     /// Delete unreferenced artifacts and unpublished cached layers now
     Collect {
-        /// Keep what is younger; a shorter time can break an upload in progress [default: 10m]
+        /// Keep objects that are newer than this; a shorter time can break an upload in progress [default: 10m]
         #[arg(long, value_name = "DURATION")]
         older_than: Option<TimeSpan>,
         /// Skip the confirmation
@@ -33,9 +33,9 @@ pub enum StoreCommand {
         #[arg(long)]
         read_all: bool,
     },
-    /// Move the store from its folder to a storage account while the farm runs
+    /// Move the store from its directory to a storage account while the farm runs
     Migrate(migrate::MigrateArgs),
-    /// Make the mounted folders or the configured account the farm's, after the original store was lost
+    /// Use the mounted directories or the configured account after the original store was lost
     Accept {
         /// Skip the confirmation
         #[arg(long)]
@@ -70,14 +70,14 @@ pub async fn run(
         StoreCommand::Check { read_all } => return check::run(&client, output, read_all).await,
         StoreCommand::Migrate(args) => return migrate::run(&client, output, &args).await,
         StoreCommand::Accept { yes } => {
-            let question = "Accept the leader's store? Whatever it lacks is lost, and artifacts in it that this farm does not use will be deleted.";
+            let question = "Accept the leader's store? Objects that it lacks are lost, and artifacts in it that this farm does not use will be deleted.";
             if !confirm(question, yes)? {
                 return Ok(DECLINED);
             }
             accept(&client, output, false).await?;
         }
         StoreCommand::TakeOver { yes } => {
-            let question = "Take the container over? Its present owner loses it, and artifacts in it that this cluster does not use will be deleted.";
+            let question = "Take over the container? Its current owner loses it, and artifacts in it that this cluster does not use will be deleted.";
             if !confirm(question, yes)? {
                 return Ok(DECLINED);
             }
@@ -122,7 +122,7 @@ async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
             Some(one) if !one.account.is_empty() => {
                 table(["ACCOUNT", "ID"], [[one.account.clone(), or_dash(&one.id)]])
             }
-            _ => table(["FOLDER", "FREE", "ID"], folders),
+            _ => table(["DIRECTORY", "FREE", "ID"], folders),
         };
         format!("{place}\n{}", table(["MEMBER", "STORE"], members))
     })?;

@@ -90,9 +90,9 @@ impl TokenRole {
 fn state(token: &json::AccessToken) -> String {
     let now = now_ms();
     match token.expires_at_ms {
-        0 => "good".to_owned(),
-        end if now >= end => "over".to_owned(),
-        end => format!("good for {}", span(end - now)),
+        0 => "valid".to_owned(),
+        end if now >= end => "expired".to_owned(),
+        end => format!("valid for {}", span(end - now)),
     }
 }
 
@@ -168,7 +168,7 @@ async fn create(
     output.one(&made.token, &json, || format!("{}\n", made.token))?;
     if output.is_text() {
         note(
-            "It is not shown again. Use it as OAST_TOKEN, or keep it: oast context set NAME --addr HOST:PORT",
+            "It will not be shown again. Set it as OAST_TOKEN, or save it: oast context set NAME --addr HOST:PORT",
         );
     }
     Ok(ProcessExit::Ok)
@@ -193,11 +193,11 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
     output.list(
         &tokens,
         |token| &token.name,
-        "There is no token: `oast operator token create NAME` makes one.",
+        "There are no tokens. Create one with `oast operator token create NAME`.",
         |tokens| {
             let rows = tokens.iter().map(|token| {
                 let team = match token.team.as_str() {
-                    "" if !token.user.is_empty() => "theirs".to_owned(),
+                    "" if !token.user.is_empty() => "(user's)".to_owned(),
                     "" => "all".to_owned(),
                     team => team.to_owned(),
                 };
@@ -214,7 +214,7 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
             });
             table_with(
                 ColumnRules {
-                    optional: &["BY", "MADE"],
+                    optional: &["BY", "CREATED"],
                     truncated: &[],
                 },
                 [
@@ -222,7 +222,7 @@ async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<Proce
                     "ROLE",
                     "TEAM",
                     "STATE",
-                    "MADE",
+                    "CREATED",
                     "BY",
                     "USER",
                     "LAST USED",

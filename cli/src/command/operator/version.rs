@@ -48,7 +48,7 @@ pub async fn run(
     output.one(&found.version.to_string(), &found, || {
         let rows = found.members.iter().map(|member| {
             let supported = match member.supported {
-                0 => "not heard of".to_owned(),
+                0 => "unknown".to_owned(),
                 supported => supported.to_string(),
             };
             [member.member.to_string(), supported]
@@ -62,7 +62,7 @@ pub async fn run(
     })?;
     if output.is_text() && found.held && found.next > found.version {
         note(format!(
-            "Every member supports {}. When the upgrade is to stay: oast operator version finalize",
+            "Every member supports {}. To make the upgrade permanent: oast operator version finalize",
             found.next
         ));
     }

@@ -122,11 +122,8 @@ async fn reserve(client: &FarmClient, name: &str, teams: &[String]) -> anyhow::R
     });
     reserved.await?;
     note(match teams {
-        [] => format!("Worker {name} works for every team."),
-        teams => format!(
-            "Worker {name} takes new tasks of {} only.",
-            teams.join(", ")
-        ),
+        [] => format!("Worker {name} is available to all teams."),
+        teams => format!("Worker {name} is reserved for {}.", teams.join(", ")),
     });
     Ok(ProcessExit::Ok)
 }
@@ -150,9 +147,9 @@ async fn drain(
         .await?;
     note(match reason {
         Some(_) => format!(
-            "Worker {name} gets nothing new. `oast operator worker list` shows what it still does; afterwards: oast operator worker undrain {name}"
+            "Worker {name} is draining. `oast worker list` shows its remaining tasks. To resume: oast operator worker undrain {name}"
         ),
-        None => format!("Worker {name} works again."),
+        None => format!("Worker {name} accepts tasks again."),
     });
     Ok(ProcessExit::Ok)
 }

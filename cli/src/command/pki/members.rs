@@ -21,7 +21,7 @@ const CONFIG: &str = "coordinator.toml";
 const PEOPLE: u16 = 7443;
 const FARM: u16 = 7444;
 
-const FOLDER_KEYS: &str = "# One folder that all members see, such as an NFS share. Workers may mount `store`, never `private`.
+const FOLDER_KEYS: &str = "# One directory that all members see, such as an NFS share. Workers may mount `store`, never `private`.
 store_dir = \"/var/lib/oast/shared/store\"
 private_dir = \"/var/lib/oast/shared/private\"
 ";
@@ -71,9 +71,11 @@ impl MembersArgs {
     pub fn read(dir: &Path) -> anyhow::Result<MembersArgs> {
         let path = dir.join(FILE);
         match fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).with_context(|| format!("read {}", path.display())),
+            Ok(text) => {
+                toml::from_str(&text).with_context(|| format!("cannot read {}", path.display()))
+            }
             Err(err) if err.kind() == std::io::ErrorKind::NotFound => Ok(MembersArgs::default()),
-            Err(err) => Err(err).with_context(|| format!("read {}", path.display())),
+            Err(err) => Err(err).with_context(|| format!("cannot read {}", path.display())),
         }
     }
 
@@ -210,7 +212,7 @@ fn write(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
         file.write_all(text.as_bytes())
     };
-    writing().with_context(|| format!("write {}", path.display()))
+    writing().with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

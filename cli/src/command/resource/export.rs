@@ -46,7 +46,7 @@ pub(super) async fn run(
                 .is_none_or(|team| super::belongs_to(one, team))
     });
     if stored.is_empty() {
-        let error = CliError::new(ProcessExit::NotFound, "there is no resource to export");
+        let error = CliError::new(ProcessExit::NotFound, "there are no resources to export");
         return Err(error
             .hint("`oast resource list` shows what you can see")
             .into());
@@ -82,7 +82,7 @@ fn print(resources: &[Resource]) -> anyhow::Result<()> {
     let documents = resources.iter().map(file::to_yaml);
     let text = documents.fold(String::new(), |text, one| text + "---\n" + &one);
     if resources.len() > RESOURCES_MAX || text.len() > FILE_BYTES_MAX {
-        let error = CliError::failed("these resources are more than one file may hold");
+        let error = CliError::failed("these resources exceed the size limit of one file");
         return Err(error.hint("add --dir DIR, or --team TEAM").into());
     }
     let mut out = std::io::stdout().lock();
@@ -93,8 +93,8 @@ fn print(resources: &[Resource]) -> anyhow::Result<()> {
 /// Earlier files would declare resources that no longer exist, so the directory must be empty.
 fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
     let shown = directory.display();
-    fs::create_dir_all(directory).with_context(|| format!("create {shown}"))?;
-    for entry in fs::read_dir(directory).with_context(|| format!("read {shown}"))? {
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {shown}"))?;
+    for entry in fs::read_dir(directory).with_context(|| format!("cannot read {shown}"))? {
         if !entry?.file_name().as_encoded_bytes().starts_with(b".") {
             let error = CliError::failed(format!("the directory {shown} is not empty"));
             return Err(error.hint("name a new directory").into());
@@ -112,7 +112,7 @@ fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
         });
         let written =
             fs::create_dir_all(&of_team).and_then(|()| fs::write(&path, file::to_yaml(resource)));
-        written.with_context(|| format!("write {}", path.display()))?;
+        written.with_context(|| format!("cannot write {}", path.display()))?;
     }
     note(format!(
         "Wrote {} to {shown}.",

@@ -190,14 +190,14 @@ pub async fn plan(
                 ));
             }
             "" => note(format!(
-                "\nStart exactly this: oast rollout start {} {to} --plan {id}{}",
+                "\nTo apply this plan: oast rollout start {} {to} --plan {id}{}",
                 args.fleet,
                 match args.policy.override_policy {
                     Some(_) => " --override-policy REASON",
                     None => "",
                 }
             )),
-            problem => note(format!("\nIt cannot begin now: {problem}")),
+            problem => note(format!("\nIt cannot start now: {problem}")),
         }
     }
     Ok(exit)
@@ -229,7 +229,7 @@ pub async fn start(
     } else if args.plan.is_empty() {
         warn_of_rejections(&client, args).await;
     }
-    let question = format!("Roll {} out on fleet {}?", args.version, args.fleet);
+    let question = format!("Roll out {} to fleet {}?", args.version, args.fleet);
     if !confirm(&question, args.yes || !args.plan.is_empty())? {
         return Ok(DECLINED);
     }
@@ -321,7 +321,7 @@ pub async fn send_control(
     };
     if rollout.approvals_needed > 0 {
         text = format!(
-            "{} of {} people have approved; {text}",
+            "{} of {} approvals; {text}",
             rollout.approvals, rollout.approvals_needed
         );
     }
@@ -352,9 +352,9 @@ pub async fn retry(
         return send_control(connect, output, "resume", word).await;
     }
     if before.phase == "succeeded" {
-        let message = format!("rollout {id} has succeeded: there is nothing to try again");
+        let message = format!("rollout {id} succeeded, so there is nothing to retry");
         let hint = format!(
-            "`oast rollout list {} --phase rolled_back` shows others: name the one to try again",
+            "`oast rollout list {} --phase rolled_back` shows the rollouts that you can retry",
             before.fleet
         );
         return Err(CliError::failed(message).hint(hint).into());
@@ -419,9 +419,9 @@ async fn set_frozen(
         fleet => format!("fleet {fleet}"),
     };
     let state = match (reason.is_some(), answer.changed) {
-        (true, true) => "is frozen: what is under way is finished, nothing new begins",
-        (true, false) => "was frozen already",
-        (false, true) => "may be rolled out again",
+        (true, true) => "is frozen: running batches finish, but no new ones start",
+        (true, false) => "is already frozen",
+        (false, true) => "is no longer frozen",
         (false, false) => "was not frozen",
     };
     let text = format!("{whom} {state}\n");

@@ -90,7 +90,7 @@ pub async fn run(
     if changes.is_empty() || args.dry_run {
         return Ok(ProcessExit::Ok);
     }
-    let question = format!("Apply exactly this for {}?", version.version);
+    let question = format!("Apply this plan for {}?", version.version);
     if !confirm(&question, args.yes)? {
         return Ok(DECLINED);
     }

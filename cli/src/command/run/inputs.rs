@@ -38,13 +38,15 @@ pub(super) fn check(
     while let Some((module, reader)) = tree.submodules.iter().find_map(&read) {
         if !tree.add_submodule(folder, &module)? {
             let message =
-                format!("{reader} needs {module}, which is a submodule whose files are not here");
+                format!("{reader} needs {module}, which is a submodule that is not checked out");
             let hint = "run `git submodule update --init --recursive`; a new one needs `git submodule add` first";
             return Err(CliError::failed(message).hint(hint).into());
         }
     }
     for module in &tree.submodules {
-        note(format!("Submodule {module} is left out: no step reads it."));
+        note(format!(
+            "Submodule {module} is skipped, because no step reads it."
+        ));
     }
     for path in &tree.pointers {
         // What a template reads is known only when the farm has read it.
@@ -52,11 +54,11 @@ pub(super) fn check(
         let template = template.map(|packer| format!("The template {}", packer.template));
         if let Some(reader) = reader(path).or(template) {
             let message =
-                format!("{reader} needs {path}, which is kept in Git LFS and was not fetched here");
+                format!("{reader} needs {path}, which is stored in Git LFS and was not fetched");
             return Err(CliError::failed(message).hint("git lfs pull; if its pointer is damaged or needs an LFS extension, commit the file again").into());
         }
         note(format!(
-            "{path} is uploaded as a pointer: it is kept in Git LFS and was not fetched here."
+            "{path} is uploaded as a pointer: it is stored in Git LFS and was not fetched."
         ));
     }
     for input in inputs.iter().filter(|input| input.is_required) {
@@ -161,7 +163,7 @@ mod tests {
         ] {
             let error = error(step).expect("an error");
             assert!(
-                error.contains("roles/logo.png, which is kept in Git LFS"),
+                error.contains("roles/logo.png, which is stored in Git LFS"),
                 "{error}"
             );
         }

@@ -61,11 +61,11 @@ pub async fn list(
         || !wanted.phases.is_empty()
         || wanted.since.or(wanted.until).is_some();
     let empty = if filtered {
-        "No run matches."
+        "No runs match."
     } else if open {
-        "No run is open."
+        "There are no active runs."
     } else {
-        "There are no runs yet: `oast run` starts one."
+        "There are no runs yet. Start one with `oast run`."
     };
     output.list(
         &runs,
@@ -79,7 +79,7 @@ pub async fn list(
         },
     )?;
     if !token.is_empty() && output.is_text() {
-        note("There are older runs: --limit N shows more.");
+        note("There are older runs. Use --limit N to show more.");
     }
     Ok(ProcessExit::Ok)
 }

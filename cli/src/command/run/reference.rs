@@ -22,7 +22,7 @@ pub(super) struct RefArgs {
     /// Tag of that repository, which also names the version
     #[arg(long, value_name = "NAME", requires = "repository")]
     tag: Option<String>,
-    /// Commit of that repository; unless a watched branch is at it, it has the rights of an upload
+    /// Commit of that repository; it has an upload's permissions unless it is a watched branch's head
     #[arg(long, value_name = "ID", requires = "repository")]
     commit: Option<String>,
 }
@@ -85,7 +85,7 @@ pub(super) async fn permit(
     let text = format!("run {id} may build commit {}\n", short(&run.commit));
     output.one(id, &json::Run::from(run), || text)?;
     if output.is_text() {
-        note(format!("Follow it: oast watch {id}"));
+        note(format!("To follow it: oast watch {id}"));
     }
     Ok(ProcessExit::Ok)
 }

@@ -89,10 +89,10 @@ pub struct WorkingFile {
 pub fn gather(folder: &Path) -> anyhow::Result<WorkingTree> {
     let root = folder
         .canonicalize()
-        .with_context(|| format!("open the folder {}", folder.display()))?;
+        .with_context(|| format!("cannot open the directory {}", folder.display()))?;
     let mut git = LocalGit::new(&root);
     check(&git, &root)?;
-    let blobs = tempfile::tempdir().context("make a folder for what is uploaded")?;
+    let blobs = tempfile::tempdir().context("cannot create a directory for the upload")?;
     let status = git.output_of(&[
         "status",
         "--porcelain",
@@ -118,8 +118,8 @@ pub fn gather(folder: &Path) -> anyhow::Result<WorkingTree> {
     let entries = entries(&git, &mut submodules)?;
     if entries.is_empty() {
         return Err(
-            CliError::failed(format!("Git knows no file in {}", root.display()))
-                .hint("`git add .` makes them known")
+            CliError::failed(format!("Git tracks no files in {}", root.display()))
+                .hint("add them with `git add .`")
                 .into(),
         );
     }
@@ -163,7 +163,7 @@ fn check(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
     }
     let why = inside
         .err()
-        .unwrap_or_else(|| "it is Git's own folder".to_owned());
+        .unwrap_or_else(|| "it is Git's own directory".to_owned());
     if why.contains("dubious ownership") {
         return Err(CliError::failed(format!(
             "Git refuses {}: it belongs to another user",
@@ -175,8 +175,8 @@ fn check(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
         ))
         .into());
     }
-    Err(CliError::failed(format!("{} is no Git work tree, and what is uploaded is what Git knows", root.display()))
-        .hint("`git init && git add .` makes it one; --dir names another folder; --repository R runs a repository of the farm")
+    Err(CliError::failed(format!("{} is not a Git working tree, and only the files of one can be uploaded", root.display()))
+        .hint("run `git init && git add .`, choose another directory with --dir, or use --repository NAME")
         .into())
 }
 
@@ -197,7 +197,7 @@ fn entries(git: &LocalGit, submodules: &mut BTreeSet<String>) -> anyhow::Result<
         let (head, path) = line.split_once('\t').unwrap_or_default();
         let words: Vec<&str> = head.split(' ').collect();
         let [mode, blob, _] = words[..] else {
-            bail!("git ls-files says {line:?}");
+            bail!("unexpected output from git ls-files: {line:?}");
         };
         // A file with a conflict is listed more than once.
         if found.last().is_some_and(|last| last.path == path) {
@@ -277,7 +277,7 @@ impl TreeContents<'_> {
         let answer = String::from_utf8_lossy(&answer);
         let sizes = answer.lines().zip(entries).map(|(line, entry)| {
             line.parse()
-                .with_context(|| format!("Git has no content of {}: {line}", entry.path))
+                .with_context(|| format!("Git has no content for {}: {line}", entry.path))
         });
         sizes.collect()
     }
@@ -328,31 +328,43 @@ impl TreeContents<'_> {
         let mut reading = self
             .git
             .command(&["cat-file", "--batch"], asked.as_bytes())?;
-        let mut reading = reading.stdout(Stdio::piped()).spawn().context("run git")?;
+        let mut reading = reading
+            .stdout(Stdio::piped())
+            .spawn()
+            .context("cannot run git")?;
         let output = reading.stdout.take().context("git has no output")?;
         let mut output = BufReader::with_capacity(1 << 18, output);
         let mut pointers = Vec::new();
         for (place, blob, is_lfs) in wanted {
             let file = &mut files[*place];
             let mut header = String::new();
-            output.read_line(&mut header).context("read from git")?;
+            output
+                .read_line(&mut header)
+                .context("cannot read from git")?;
             if header.trim_end() != format!("{blob} blob {}", file.size) {
-                bail!("Git has no content of {}: {}", file.path, header.trim_end());
+                bail!(
+                    "Git has no content for {}: {}",
+                    file.path,
+                    header.trim_end()
+                );
             }
             let mut content = (&mut output).take(file.size);
             if file.link.is_some() {
                 let mut target = String::new();
                 let read = content.read_to_string(&mut target);
                 read.with_context(|| {
-                    format!("the link {} points to a name that is no UTF-8", file.path)
+                    format!(
+                        "the link {} points to a name that is not valid UTF-8",
+                        file.path
+                    )
                 })?;
                 (file.link, file.size) = (Some(target), 0);
             } else {
                 let path = self.blobs.join(place.to_string());
-                let mut written =
-                    fs::File::create(&path).with_context(|| format!("write {}", path.display()))?;
+                let mut written = fs::File::create(&path)
+                    .with_context(|| format!("cannot write {}", path.display()))?;
                 io::copy(&mut content, &mut written)
-                    .with_context(|| format!("write {}", path.display()))?;
+                    .with_context(|| format!("cannot write {}", path.display()))?;
                 let pointer = match is_lfs {
                     true => LfsPointer::parse(&fs::read(&path)?),
                     false => None,
@@ -370,9 +382,11 @@ impl TreeContents<'_> {
                     }
                 }
             }
-            output.read_exact(&mut [0]).context("read from git")?;
+            output
+                .read_exact(&mut [0])
+                .context("cannot read from git")?;
         }
-        reading.wait().context("wait for git")?;
+        reading.wait().context("cannot wait for git")?;
         Ok(pointers)
     }
 
@@ -407,9 +421,9 @@ impl LocalGit {
 
     fn command(&self, args: &[&str], input: &[u8]) -> anyhow::Result<Command> {
         // Use a file, because a pipe could fill up before Git produces any output.
-        let mut stdin = tempfile::tempfile().context("write to git")?;
-        stdin.write_all(input).context("write to git")?;
-        stdin.rewind().context("write to git")?;
+        let mut stdin = tempfile::tempfile().context("cannot write to git")?;
+        stdin.write_all(input).context("cannot write to git")?;
+        stdin.rewind().context("cannot write to git")?;
         let mut command = Command::new("git");
         command
             .arg("-C")
@@ -425,11 +439,11 @@ impl LocalGit {
         let done = match self.command(args, input)?.output() {
             Ok(done) => done,
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
-                return Err(CliError::failed("Git is not installed here")
+                return Err(CliError::failed("Git is not installed")
                     .hint("sudo apt install git")
                     .into());
             }
-            Err(err) => return Err(err).context("run git"),
+            Err(err) => return Err(err).context("cannot run git"),
         };
         Ok(if done.status.success() {
             Ok(done.stdout)
@@ -440,7 +454,7 @@ impl LocalGit {
 
     fn output_with_input(&self, args: &[&str], input: &[u8]) -> anyhow::Result<Vec<u8>> {
         let answer = self.try_run(args, input)?;
-        answer.map_err(|why| CliError::failed(format!("Git says: {why}")).into())
+        answer.map_err(|why| CliError::failed(format!("Git failed: {why}")).into())
     }
 
     fn output_of(&self, args: &[&str]) -> anyhow::Result<Vec<u8>> {
@@ -449,7 +463,7 @@ impl LocalGit {
 
     /// Runs Git and returns one line of output, such as a path.
     fn line(&self, args: &[&str]) -> anyhow::Result<String> {
-        let said = String::from_utf8(self.output_of(args)?).context("a path is no UTF-8")?;
+        let said = String::from_utf8(self.output_of(args)?).context("a path is not valid UTF-8")?;
         Ok(said.strip_suffix('\n').unwrap_or(&said).to_owned())
     }
 
@@ -462,7 +476,7 @@ impl LocalGit {
         let copy = scratch.join("index");
         match fs::copy(&index, &copy) {
             Err(err) if err.kind() != io::ErrorKind::NotFound => {
-                return Err(err).with_context(|| format!("copy {}", index.display()));
+                return Err(err).with_context(|| format!("cannot copy {}", index.display()));
             }
             _ => {}
         }
@@ -470,9 +484,9 @@ impl LocalGit {
             .root
             .join(self.line(&["rev-parse", "--git-path", "objects"])?);
         let own = scratch.join("objects");
-        fs::create_dir_all(own.join("info")).context("make a folder for objects")?;
+        fs::create_dir_all(own.join("info")).context("cannot create a directory for objects")?;
         let alternates = [objects.as_os_str().as_bytes(), b"\n"].concat();
-        fs::write(own.join("info/alternates"), alternates).context("name the objects")?;
+        fs::write(own.join("info/alternates"), alternates).context("cannot link to the objects")?;
         self.env = vec![("GIT_INDEX_FILE", copy), ("GIT_OBJECT_DIRECTORY", own)];
 
         let (mut here, mut gone) = (String::new(), String::new());
@@ -513,7 +527,10 @@ fn split(listed: &[u8]) -> anyhow::Result<Vec<&str>> {
     names
         .map(|name| {
             std::str::from_utf8(name).map_err(|_| {
-                let message = format!("the name {} is no UTF-8", String::from_utf8_lossy(name));
+                let message = format!(
+                    "the name {} is not valid UTF-8",
+                    String::from_utf8_lossy(name)
+                );
                 CliError::failed(message)
                     .hint("rename the file, or let Git ignore it")
                     .into()
@@ -591,13 +608,13 @@ mod tests {
     fn a_folder_that_is_no_repository_is_told_the_way_out() {
         let folder = tempfile::tempdir().expect("a folder");
         let err = gather(folder.path()).expect_err("no repository");
-        assert!(err.to_string().contains("no Git work tree"), "{err}");
+        assert!(err.to_string().contains("not a Git working tree"), "{err}");
         let folder = repository();
         assert!(
             gather(folder.path())
                 .expect_err("empty")
                 .to_string()
-                .contains("knows no file")
+                .contains("tracks no files")
         );
     }
     /// What a file of the tree has, as it is uploaded.

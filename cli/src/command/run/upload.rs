@@ -83,18 +83,18 @@ async fn send_bytes(file: &WorkingFile, sender: &mpsc::Sender<Message>) -> anyho
     let path = &file.content;
     let mut open = fs::File::open(path)
         .await
-        .with_context(|| format!("read {}", path.display()))?;
+        .with_context(|| format!("cannot read {}", path.display()))?;
     while left > 0 {
         let mut chunk = vec![0; CHUNK.min(usize::try_from(left).unwrap_or(CHUNK))];
         match open.read_exact(&mut chunk).await {
             Ok(_) => {}
             Err(err) if err.kind() == io::ErrorKind::UnexpectedEof => {
                 anyhow::bail!(
-                    "{} became shorter while it was read: start again",
+                    "{} was truncated while it was being read; try again",
                     path.display()
                 )
             }
-            Err(err) => return Err(err).with_context(|| format!("read {}", path.display())),
+            Err(err) => return Err(err).with_context(|| format!("cannot read {}", path.display())),
         }
         left -= chunk.len() as u64;
         if !send_message(sender, Message::Chunk(chunk.into())).await {

@@ -138,7 +138,7 @@ async fn members_of(client: &FarmClient, team: &str) -> Result<Vec<v1::TeamMembe
 async fn list(client: &FarmClient, team: &str, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let members = members_of(client, team).await?.into_iter();
     let members: Vec<_> = members.map(json::TeamMember::from).collect();
-    let empty = format!("Team {team} lists nobody: `oast team add-member` adds a user or group.");
+    let empty = format!("Team {team} has no members. Add one with `oast team add-member`.");
     output.list(&members, name_of, &empty, |members| {
         let rows = members.iter().map(|member| {
             let kind = if member.group.is_empty() {
@@ -211,7 +211,7 @@ async fn remove(
     let revokes = request.revoke_tokens;
     let answer = send(client, request, false).await?;
     note(format!(
-        "{} is removed from team {team}.",
+        "{} was removed from team {team}.",
         member.describe()
     ));
     match (revokes, answer.tokens.is_empty()) {
@@ -221,7 +221,7 @@ async fn remove(
     }
     if member.group.is_some() {
         note(format!(
-            "The tokens that its users created stay: oast team revoke-tokens {team} USER"
+            "The tokens that its users created remain valid. To revoke them: oast team revoke-tokens {team} USER"
         ));
     } else if members.iter().any(|member| !member.group.is_empty()) {
         note("The team also lists groups. If the user is in one of them, they keep its role.");

@@ -31,8 +31,8 @@ pub async fn run(
     args: &Args,
 ) -> anyhow::Result<ProcessExit> {
     if args.csv && output.format != OutputFormat::Text {
-        let error = crate::fail::CliError::usage("--csv and --output each choose a format");
-        return Err(error.hint("leave one of them out").into());
+        let error = crate::fail::CliError::usage("--csv cannot be used with --output");
+        return Err(error.hint("omit one of them").into());
     }
     let request = v1::ListUsageRequest {
         team: connect.explicit_team().unwrap_or_default(),

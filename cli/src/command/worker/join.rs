@@ -49,7 +49,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let missing = missing_programs();
     if !missing.is_empty() {
         let message = format!(
-            "a worker needs programs that are not here: {}",
+            "a worker needs these missing programs: {}",
             missing.join(", ")
         );
         return Err(CliError::failed(message)
@@ -69,7 +69,8 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         check_addresses(&args.coordinator)?;
     }
     if is_new {
-        write_config(args, &name).with_context(|| format!("write {}", args.config.display()))?;
+        write_config(args, &name)
+            .with_context(|| format!("cannot write {}", args.config.display()))?;
     }
     if !has_joined && let Err(err) = join(args, &name, &folder).await {
         if is_new {
@@ -83,7 +84,7 @@ pub async fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     }
     let already = if has_joined { " already" } else { "" };
     note(format!(
-        "Worker {name} has joined{already}. Start it: systemctl enable --now oast-worker"
+        "Worker {name} has{already} joined. To start it: systemctl enable --now oast-worker"
     ));
     Ok(ProcessExit::Ok)
 }
@@ -111,8 +112,8 @@ fn worker_name(args: &Args) -> anyhow::Result<String> {
     };
     if let Err(why) = names::check(&name) {
         return Err(
-            CliError::usage(format!("`{name}` is no name for a worker: {why}"))
-                .hint("--name gives another one")
+            CliError::usage(format!("`{name}` is not a valid worker name: {why}"))
+                .hint("choose another with --name")
                 .into(),
         );
     }
@@ -181,8 +182,9 @@ fn set_owner(data_dir: &Path, tls_dir: &Path, user: &ServiceUser) -> anyhow::Res
         }
     }
     for path in paths {
-        lchown(&path, Some(user.uid), Some(user.gid))
-            .with_context(|| format!("make {SERVICE_USER} the owner of {}", path.display()))?;
+        lchown(&path, Some(user.uid), Some(user.gid)).with_context(|| {
+            format!("cannot make {SERVICE_USER} the owner of {}", path.display())
+        })?;
     }
     Ok(())
 }

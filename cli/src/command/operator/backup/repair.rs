@@ -57,7 +57,7 @@ pub(super) async fn run(
         let number = usize::try_from(outcome.objects).unwrap_or(usize::MAX);
         let (objects, size) = (count(number, "object"), bytes(outcome.bytes));
         let left = check::describe(&findings, output.format == OutputFormat::Wide);
-        format!("Put back {objects}, {size}.\n{left}")
+        format!("Restored {objects}, {size}.\n{left}")
     })?;
     if output.is_text() {
         for problem in &outcome.unread {
@@ -69,7 +69,7 @@ pub(super) async fn run(
         return Ok(ProcessExit::Ok);
     }
     let hint = "repeat this with another backup directory, or use the other fix of each finding";
-    Err(CliError::failed("the store is still faulty")
+    Err(CliError::failed("the store is still damaged")
         .hint(hint)
         .into())
 }

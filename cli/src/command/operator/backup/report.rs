@@ -107,7 +107,7 @@ pub(super) fn show(
     }
     if output.is_text() && summary.relies_on.is_some() {
         note(
-            "The farm's collection removes from the account what the farm no longer needs, even if this backup does.",
+            "Garbage collection deletes objects that the farm no longer needs, even if this backup needs them.",
         );
     }
     Ok(())
@@ -161,11 +161,12 @@ pub(super) fn list(dir: &Path, output: OutputArgs) -> anyhow::Result<ProcessExit
             holds,
         ]
     };
-    let text = |all: &[BackupSummary]| table(["ID", "MADE", "SIZE", "HOLDS"], all.iter().map(row));
+    let text =
+        |all: &[BackupSummary]| table(["ID", "CREATED", "SIZE", "CONTENTS"], all.iter().map(row));
     output.list(
         &summaries,
         |summary| &summary.id,
-        "No backup is finished.",
+        "There are no finished backups.",
         text,
     )?;
     if output.is_text() && directory.has_partial() {

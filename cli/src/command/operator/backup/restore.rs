@@ -96,7 +96,7 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
     let restore = Arc::new(BackupRestore::prepare(backup, &config, store, choices)?);
     // Two clusters on one store would collect each other's artifacts.
     let question = format!(
-        "{place} holds a farm's data, and the restored farm deletes what it does not need there. Are all its old members stopped for good?"
+        "{place} holds a farm's data, and the restored farm deletes what it does not need there. Are all its old members permanently stopped?"
     );
     if restore.takes_over_store()? && !confirm(&question, args.yes)? {
         return Ok(DECLINED);
@@ -106,7 +106,7 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
     }
     for (folder, _) in restore.folders() {
         keeping_owner(&folder, || std::fs::create_dir_all(&folder))
-            .with_context(|| format!("make {}", folder.display()))?;
+            .with_context(|| format!("cannot create {}", folder.display()))?;
     }
     let give = || {
         let mut folders = restore.folders().into_iter();

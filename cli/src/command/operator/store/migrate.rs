@@ -22,10 +22,10 @@ pub struct MigrateArgs {
     /// The container, as https://ACCOUNT.blob.core.windows.net/CONTAINER; without it, show the newest migration
     #[arg(value_name = "URL")]
     url: Option<String>,
-    /// End the migration, and keep the store in its folder
+    /// Cancel the migration, and keep the store in its directory
     #[arg(long, conflicts_with = "url")]
     cancel: bool,
-    /// Return once the migration has begun
+    /// Return as soon as the migration has started
     #[arg(long, requires = "url")]
     detach: bool,
     /// Skip the confirmation
@@ -69,7 +69,8 @@ pub async fn run(
     match status.phase.as_str() {
         "failed" => {
             let message = format!("the store was not migrated: {}", status.problem);
-            let hint = "the farm still uses its folder; fix that, and run the command again";
+            let hint =
+                "the farm still uses its directory; fix the problem, and run the command again";
             Err(CliError::failed(message).hint(hint).into())
         }
         "cancelled" => Err(CliError::failed("the migration was cancelled").into()),
@@ -108,7 +109,9 @@ async fn follow(
         let is_new_phase = status.phase != shown.phase;
         if is_new_phase || (status != shown && now >= shown_at + REPORT) {
             if shown.phase.is_empty() {
-                note("The farm does the work, and continues if you interrupt this command.");
+                note(
+                    "The migration runs on the farm, and continues if you interrupt this command.",
+                );
             }
             match output.format {
                 OutputFormat::Jsonl => show(output, &status)?,
@@ -120,7 +123,10 @@ async fn follow(
                 note(format!("Waiting for {}.", plain(obstacle)));
             }
             if !status.problem.is_empty() && status.problem != shown.problem {
-                note(format!("Will try again: {}", plain(&status.problem)));
+                note(format!(
+                    "Retrying after an error: {}",
+                    plain(&status.problem)
+                ));
             }
             (shown, shown_at) = (status.clone(), now);
             if is_new_phase {
@@ -143,10 +149,10 @@ fn has_ended(status: &StoreMigrationStatus) -> bool {
 fn progress_line(status: &StoreMigrationStatus) -> String {
     match status.phase.as_str() {
         "checking" => "Checking that every member can use the container.".to_owned(),
-        "copying" if status.objects == 0 => "Counting the folder's objects.".to_owned(),
+        "copying" if status.objects == 0 => "Counting the objects in the directory.".to_owned(),
         "copying" => format!("Copied and verified {}.", amount(status)),
         "switching" => "Switching to the account.".to_owned(),
-        _ => "Switched. Members are leaving the folder.".to_owned(),
+        _ => "Switched. Members are releasing the directory.".to_owned(),
     }
 }
 
@@ -178,27 +184,32 @@ fn show(output: OutputArgs, status: &StoreMigrationStatus) -> std::io::Result<()
     });
     output.one(&status.phase, &value, || {
         if status.phase.is_empty() {
-            return "The store is in its folder, and no migration has begun.\n".to_owned();
+            return "The store is in its directory, and no migration has started.\n".to_owned();
         }
         let mut lines = vec![
             ("Container", status.url.clone()),
             ("Phase", status.phase.clone()),
-            ("Began", ago(status.began_ms)),
+            ("Started", ago(status.began_ms)),
             ("Verified", amount(status)),
             ("Problem", status.problem.clone()),
         ];
-        lines.extend(status.waiting.iter().map(|one| ("Waits for", one.clone())));
+        lines.extend(
+            status
+                .waiting
+                .iter()
+                .map(|one| ("Waiting for", one.clone())),
+        );
         facts(&lines)
     })?;
     if output.is_text() && status.damaged_objects > 0 {
         note(format!(
-            "Damaged objects in the folder, which were left out: {}. `oast operator store check` names what they affect.",
+            "Damaged objects that were skipped: {}. `oast operator store check` names what they affect.",
             status.damaged_objects
         ));
     }
     if output.is_text() && status.phase == "done" && status.waiting.is_empty() {
         note(format!(
-            "No member uses the folder. Before you unmount it, set `store = \"{}\"` on each local cloud, and remove `store_dir` from each worker.",
+            "No member uses the directory. Before you unmount it, set `store = \"{}\"` on each local cloud, and remove `store_dir` from each worker.",
             plain(&status.url)
         ));
     }
