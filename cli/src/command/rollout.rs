@@ -3,6 +3,7 @@
 pub(super) mod control;
 mod grid;
 mod mistakes;
+mod rollback;
 mod terraform;
 
 use std::fmt::Write as _;
@@ -27,8 +28,8 @@ use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
 use crate::output::{
-    ColumnRules, DECLINED, OutputArgs, ago, confirm, count, facts, note, phase, plain, state,
-    table_with, took,
+    ColumnRules, DECLINED, OutputArgs, ago, confirm, facts, note, phase, plain, state, table_with,
+    took,
 };
 
 /// Rollouts per page.
@@ -115,7 +116,7 @@ enum RolloutCommand {
         yes: bool,
     },
     /// Roll a fleet back to its previous version, or during a rollout to its stable one
-    Rollback(RollbackArgs),
+    Rollback(rollback::RollbackArgs),
     /// Approve a rollout
     Approve(control::ControlArgs),
     /// Preview a rollout, batch by batch, without changing anything
@@ -139,24 +140,6 @@ enum RolloutCommand {
     Unfreeze(control::UnfreezeArgs),
     /// Roll out to scale sets managed by your own Terraform: create, show and apply a plan
     Terraform(terraform::TerraformArgs),
-}
-
-#[derive(Debug, clap::Args)]
-struct RollbackArgs {
-    /// Fleet name
-    fleet: String,
-    /// Target version, such as web:3 [default: the stable version, or the one before it]
-    #[arg(long, value_name = "VERSION")]
-    to: Option<String>,
-    /// Reason to record
-    #[arg(long, default_value = "")]
-    reason: String,
-    /// Skip the confirmation
-    #[arg(long)]
-    yes: bool,
-    /// Do not wait for completion
-    #[arg(long)]
-    detach: bool,
 }
 
 /// Runs an `oast rollout` subcommand.
@@ -257,7 +240,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let id = resolve(&client, of, true).await?;
                 abort(connect, output, &id, reason, *yes, *force).await
             }
-            RolloutCommand::Rollback(args) => rollback(connect, output, args).await,
+            RolloutCommand::Rollback(args) => rollback::roll_back(connect, output, args).await,
         }
     })
 }
@@ -456,87 +439,6 @@ pub async fn abort(
         note(format!("To follow it: oast watch {id}"));
     }
     Ok(ProcessExit::Ok)
-}
-
-async fn rollback(
-    connect: &ConnectArgs,
-    output: OutputArgs,
-    args: &RollbackArgs,
-) -> anyhow::Result<ProcessExit> {
-    let (name, yes) = (args.fleet.as_str(), args.yes);
-    let client = connect.client()?;
-    let fleet = get_fleet(&client, name).await?;
-    mistakes::check_version(&client, name, args.to.as_deref().unwrap_or_default()).await?;
-    let version = match &args.to {
-        Some(version) => version.clone(),
-        None if fleet.good.is_empty() && !fleet.active_rollout.is_empty() => {
-            let message = format!("fleet `{name}` has no stable version yet");
-            let hint = format!("`oast rollout abort {name}` stops its rollout");
-            return Err(CliError::failed(message).hint(hint).into());
-        }
-        None if fleet.good.is_empty() => {
-            let message = format!("fleet `{name}` has never run a version successfully");
-            let hint = format!("`oast rollout start {name} VERSION` deploys one");
-            return Err(CliError::failed(message).hint(hint).into());
-        }
-        None if fleet.previous_good.is_empty() => {
-            return Err(CliError::failed(format!(
-                "fleet `{name}` has no stable version before {}",
-                fleet.good
-            ))
-            .hint("choose a version with --to; `oast image list` shows the versions")
-            .into());
-        }
-        None => fleet.previous_good.clone(),
-    };
-    // After a change of only settings, the target of a rollback is the running version.
-    let is_default = version == fleet.previous_good;
-    let is_running = version == fleet.good && version == fleet.target && !is_default;
-    if is_running && fleet.active_rollout.is_empty() {
-        note(format!(
-            "Fleet {name} already runs {version}. To roll it out again: oast rollout start {name} {version}"
-        ));
-        return Ok(ProcessExit::Ok);
-    }
-    let now = if fleet.target.is_empty() {
-        "nothing".to_owned()
-    } else {
-        release::name(&fleet.target, fleet.target_revision)
-    };
-    let to = match is_default {
-        true => release::name(&version, fleet.previous_revision),
-        false => version.clone(),
-    };
-    let instances = match !fleet.active_rollout.is_empty() && version == fleet.good {
-        true => "the changed instances".to_owned(),
-        false => count(fleet.total as usize, "instance"),
-    };
-    let change = match now == to {
-        true => format!("{instances} of fleet {name} back to {to}"),
-        false => format!("{instances} of fleet {name} back from {now} to {to}"),
-    };
-    if yes {
-        note(format!("Rolling {change}."));
-    }
-    let question = match fleet.active_rollout.as_str() {
-        active if active.is_empty() || now == to => format!("Roll {change}?"),
-        active => format!("Stop rollout {active} and roll {change}?"),
-    };
-    if !confirm(&question, yes)? {
-        return Ok(DECLINED);
-    }
-    let request = v1::BeginRolloutRequest {
-        request_id: random::request_id(),
-        fleet: name.to_owned(),
-        version,
-        // An explicit rollback target applies even if it was rolled back before.
-        again: true,
-        rollback: true,
-        plan: String::new(),
-        override_reason: String::new(),
-        reason: args.reason.clone(),
-    };
-    control::start_and_follow(&client, output, request, args.detach).await
 }
 
 /// Exit code 0 if the rollout succeeded.
