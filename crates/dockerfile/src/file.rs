@@ -169,7 +169,7 @@ impl ParsedDockerfile {
 pub(crate) fn check_size(values: &BTreeMap<String, String>) -> InstructionResult<()> {
     let sizes = values.iter().map(|(name, value)| name.len() + value.len());
     if sizes.sum::<usize>() > VARIABLES_BYTES_MAX {
-        let message = format!("the values have more than {VARIABLES_BYTES_MAX} bytes in all");
+        let message = format!("the values have more than {VARIABLES_BYTES_MAX} bytes in total");
         return refuse(message, "keep long values in a file");
     }
     Ok(())

@@ -307,7 +307,7 @@ fn parse_pairs(
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => refuse(
             format!("{keyword} takes `NAME=value`, found `{}`", shorten(word)),
-            "put a value with blanks in quotes, and a comment on its own line",
+            "put a value with spaces in quotes, and a comment on its own line",
         ),
     });
     pairs.collect()

@@ -200,7 +200,7 @@ fn parse_mode(text: &str) -> InstructionResult<u32> {
         Ok(mode) if mode <= 0o7777 && !text.starts_with('+') => Ok(mode),
         _ => refuse(
             format!("`{text}` is not an octal mode"),
-            "write one such as 0755, or use `RUN chmod` for a symbolic mode",
+            "use a mode such as 0755, or use `RUN chmod` for a symbolic mode",
         ),
     }
 }

@@ -202,7 +202,7 @@ impl<'a> WordExpander<'a> {
             }
             (Some('/'), false) => self.replace(text),
             _ => refuse(
-                "has a substitution that Docker does not know",
+                "has a substitution that Docker does not support",
                 "use `:-`, `:+`, `:?`, `#`, `%` or `/`, or compute the value in RUN",
             ),
         }
@@ -318,7 +318,7 @@ mod tests {
             ("\"a", "lacks a closing `\"`"),
             ("${A", "lacks a closing `}`"),
             ("${}", "without a name"),
-            ("${A:1:2}", "does not know"),
+            ("${A:1:2}", "does not support"),
             ("${U:?set it}", "needs a value of U: set it"),
             (nested.as_str(), "nests more than"),
         ] {

@@ -85,7 +85,7 @@ pub fn expand(
         return Err(read.problems);
     };
     if recipe.arch == Arch::Arm64 && bake.arch != Arch::Arm64 {
-        let message = format!("{} begins with a system for arm64", recipe.name);
+        let message = format!("{} starts from an arm64 system", recipe.name);
         let hint = "write `arch: arm64` in `bake:`".to_owned();
         return Err(vec![template_error(packer, message, Some(hint))]);
     }
@@ -175,12 +175,12 @@ fn multiple_builds_error(packer: &PackerTemplate, read: &LoadedTemplate) -> Diag
         .collect();
     let (message, hint) = match names.first() {
         None => (
-            "no build of the template is left".to_owned(),
+            "no build in the template is selected".to_owned(),
             "change `only` and `except`".to_owned(),
         ),
         Some(first) => (
             format!(
-                "a pipeline makes one image, and the template has {} builds: {}",
+                "a pipeline builds one image, but the template has {} builds: {}",
                 names.len(),
                 names[..names.len().min(20)].join(", ")
             ),

@@ -78,7 +78,7 @@ pub fn fill(text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
         done.push_str(if trim_left { before.trim_end() } else { before });
         let inner = if trim_left { &inner[1..] } else { inner };
         let Some(close) = end_of(inner) else {
-            return Err("`}}` is missing behind `{{`".to_owned());
+            return Err("`}}` is missing after `{{`".to_owned());
         };
         let action = &inner[..close];
         rest = &inner[close + 2..];
@@ -170,7 +170,7 @@ fn words(action: &str) -> Result<Vec<ActionWord>, String> {
                 let end = end.ok_or("a quote is not closed")?;
                 let text = serde_json::from_str(&rest[..end + 2]);
                 words.push(ActionWord::Text(
-                    text.map_err(|_| "a text has a wrong escape")?,
+                    text.map_err(|_| "a string has an invalid escape sequence")?,
                 ));
                 end + 2
             }
@@ -202,7 +202,7 @@ fn pipeline(action: &str, known: ActionContext<'_>) -> Result<HclValue, String> 
                 ActionWord::Bare(bare) if bare.starts_with('.') => field(bare, known)?,
                 ActionWord::Bare(bare) => match crate::value::HclNumber::parse(bare) {
                     Some(number) => HclValue::Number(number),
-                    None => return Err(format!("`{bare}` cannot stand here")),
+                    None => return Err(format!("`{bare}` is not allowed here")),
                 },
                 ActionWord::Pipe => continue,
             });
@@ -232,11 +232,11 @@ fn field(written: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
         .map(|(name, _)| format!("`{{{{ .{name} }}}}`"))
         .collect();
     let known = match fields.as_slice() {
-        [] => "nothing is filled in here".to_owned(),
-        fields => format!("only {} can stand here", fields.join(", ")),
+        [] => "no substitutions are available here".to_owned(),
+        fields => format!("only {} can be used here", fields.join(", ")),
     };
     Err(format!(
-        "`{{{{ {written} }}}}` is not known: {known}; write `{{{{ \"{{{{\" }}}}` for braces of another program"
+        "`{{{{ {written} }}}}` is not known: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
     ))
 }
 
@@ -246,7 +246,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
     }
     let text = |at: usize| {
         let text = values.get(at).and_then(HclValue::to_text);
-        text.ok_or_else(|| format!("`{name}` needs a text more"))
+        text.ok_or_else(|| format!("`{name}` needs another string argument"))
     };
     let now = known.around.now;
     let changed =
@@ -272,7 +272,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
         },
         "env" => match known.environment {
             Some(environment) => Ok(HclValue::Text(environment(&text(0)?))),
-            None => Err("`env` works among the variables only".to_owned()),
+            None => Err("`env` is allowed only in `variables`".to_owned()),
         },
         "build_name" | "build_type" => match known.build {
             Some((build, kind)) => Ok(HclValue::from(if name == "build_name" {
@@ -299,7 +299,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
             // `replace OLD NEW COUNT TEXT`, and without the count for `replace_all`.
             let (old, new, subject) = (text(0)?, text(1)?, text(values.len().saturating_sub(1))?);
             if name == "replace" && text(2)? != "-1" {
-                return Err("`replace` with a count is not done here; use `replace_all`".to_owned());
+                return Err("`replace` with a count is not supported; use `replace_all`".to_owned());
             }
             changed("replace", &[subject.into(), old.into(), new.into()])
         }
@@ -307,7 +307,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
             let (subject, by, at) = (text(0)?, text(1)?, text(2)?);
             let at: usize = at
                 .parse()
-                .map_err(|_| "`split` ends with a place".to_owned())?;
+                .map_err(|_| "`split` requires an index as its last argument".to_owned())?;
             let part = subject.split(by.as_str()).nth(at).map(HclValue::from);
             part.ok_or_else(|| format!("`split` finds no part {at}"))
         }
@@ -316,12 +316,12 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
             folder => folder,
         })),
         "packer_version" => Ok(HclValue::from(crate::PACKER_VERSION)),
-        "uuid" => Err("`uuid` gives another text each time; write a fixed one".to_owned()),
+        "uuid" => Err("`uuid` returns a different value each time; use a fixed value".to_owned()),
         "consul_key" | "vault" | "aws_secretsmanager" => Err(format!(
-            "`{name}` asks a server; give the value as a variable"
+            "`{name}` queries a server; pass the value as a variable"
         )),
         "if" | "range" | "with" | "end" | "else" | "define" | "template" | "block" => Err(format!(
-            "`{{{{ {name} }}}}` is a command of Go's templates that is not done here"
+            "`{{{{ {name} }}}}` is an unsupported Go template action"
         )),
         _ => {
             let near = nearest(name, NAMES).map(|near| format!("; did you mean `{near}`?"));

@@ -235,7 +235,7 @@ impl<'a> HclEvaluator<'a> {
                 return Ok(HclValue::Later(later.derived()));
             }
             let Some(key) = key.to_text() else {
-                let message = format!("a key is a text, found {}", key.kind());
+                let message = format!("a key must be a string, found {}", key.kind());
                 return eval_error(key_expr.span, message);
             };
             self.consume_fuel(key_expr.span, 64 + key.len())?;
@@ -265,13 +265,13 @@ impl<'a> HclEvaluator<'a> {
                         continue;
                     }
                     let Some(known) = value.to_text() else {
-                        let message = format!("{} cannot be a part of a text", value.kind());
+                        let message = format!("{} cannot be part of a string", value.kind());
                         let hint = match value {
-                            HclValue::List(_) => "`join(\", \", ...)` makes a text of a list",
+                            HclValue::List(_) => "`join(\", \", ...)` converts a list to a string",
                             HclValue::Null => {
-                                "`coalesce(..., \"\")` gives another value in place of null"
+                                "`coalesce(..., \"\")` replaces null with another value"
                             }
-                            _ => "`jsonencode(...)` makes a text of it",
+                            _ => "`jsonencode(...)` converts it to a string",
                         };
                         return Err(Box::new(
                             TemplateProblem::expression(expr.span, message).hint(hint),
@@ -386,7 +386,7 @@ impl<'a> HclEvaluator<'a> {
             BinaryOperator::Greater => HclValue::Bool(a > b),
             BinaryOperator::GreaterOrEqual => HclValue::Bool(a >= b),
             BinaryOperator::Divide | BinaryOperator::Remainder if b == 0.0 => {
-                return eval_error(right_expr.span, "a division by zero has no result");
+                return eval_error(right_expr.span, "division by zero");
             }
             BinaryOperator::Add => {
                 whole(i64::checked_add).map_or_else(|| finite_number(a + b, span), Ok)?
@@ -445,7 +445,10 @@ impl<'a> HclEvaluator<'a> {
                 return Ok(HclValue::Later(later.derived()));
             }
             let Some(name) = name.to_text() else {
-                return eval_error(key.span, format!("a key is a text, found {}", name.kind()));
+                return eval_error(
+                    key.span,
+                    format!("a key must be a string, found {}", name.kind()),
+                );
             };
             let value = self.value(&of.value, inner)?;
             self.consume_fuel(span, 64 + name.len())?;
@@ -455,7 +458,7 @@ impl<'a> HclEvaluator<'a> {
                 (None, false) => drop(object.insert(name, value)),
                 (Some(_), _) => {
                     let message = format!("two items have the key {name:?}");
-                    let hint = "`...` behind the value makes a list of those with the same key";
+                    let hint = "`...` after the value groups items with the same key";
                     return Err(Box::new(
                         TemplateProblem::expression(key.span, message).hint(hint),
                     ));
@@ -513,7 +516,7 @@ impl<'a> HclEvaluator<'a> {
             match values.pop() {
                 Some(HclValue::List(items)) => values.extend(items),
                 Some(HclValue::Later(later)) => return Ok(HclValue::Later(later.derived())),
-                _ => return eval_error(span, "`...` stands behind a list"),
+                _ => return eval_error(span, "`...` must follow a list"),
             }
         }
         if let Some(later) = functions::deferred_argument(name, &values) {
@@ -548,7 +551,7 @@ impl<'a> HclEvaluator<'a> {
             return eval_error(span, "`templatefile` takes a path and an object");
         };
         if self.deep.get() >= FILES_DEEP {
-            return eval_error(span, "templates fill in templates without an end");
+            return eval_error(span, "templates include each other recursively");
         }
         let text = functions::read_text(self.around, path);
         let text = text.or_else(|why| eval_error(span, format!("`templatefile`: {why}")))?;

@@ -71,8 +71,10 @@ pub fn explain(read: &LoadedTemplate, changing: &[(usize, usize)]) -> ExplainedT
     for (recipe, part) in changing {
         let part = &mut builds[*recipe].parts[*part];
         part.cached = false;
-        part.notes
-            .push("each bake does this again, and what follows: it depends on the time".to_owned());
+        part.notes.push(
+            "this step and all later ones run in every bake, because it depends on the time"
+                .to_owned(),
+        );
     }
     ExplainedTemplate { builds }
 }
@@ -154,11 +156,11 @@ impl ExplainedTemplate {
             let word = if build.whole {
                 ""
             } else {
-                "  (not all of it is done here)"
+                "  (only partly supported)"
             };
             let _ = writeln!(text, "{}{word}", build.name);
-            let from = build.from.as_deref().unwrap_or("no available base");
-            let _ = writeln!(text, "  begins with {from}");
+            let from = build.from.as_deref().unwrap_or("an unavailable base");
+            let _ = writeln!(text, "  starts from {from}");
             if !build.packages.is_empty() {
                 let _ = writeln!(text, "  made with {}", build.packages.join(", "));
             }
@@ -168,7 +170,7 @@ impl ExplainedTemplate {
                     kind => format!("{kind} {}", part.label),
                 };
                 let fate = match part.fate {
-                    "refused" => "  is not done here",
+                    "refused" => "  is not supported",
                     "nothing" if part.kind != "source" => "  has nothing to do",
                     _ => "",
                 };
@@ -184,10 +186,7 @@ impl ExplainedTemplate {
                 let _ = writeln!(text, "  needs a value for {}", build.needs.join(", "));
             }
             for file in &build.absent {
-                let _ = writeln!(
-                    text,
-                    "  needs a place where workers get {file} (`downloads`)"
-                );
+                let _ = writeln!(text, "  needs a download URL for {file} (`downloads`)");
             }
             text.push('\n');
         }

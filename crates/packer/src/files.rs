@@ -38,7 +38,7 @@ impl TemplateFiles for BTreeMap<String, Vec<u8>> {
     fn read(&self, path: &str) -> Result<Vec<u8>, String> {
         self.get(path)
             .cloned()
-            .ok_or_else(|| "it is not there".to_owned())
+            .ok_or_else(|| "it does not exist".to_owned())
     }
 
     fn below(&self, folder: &str) -> Vec<String> {
@@ -84,7 +84,7 @@ pub fn join(folder: &str, path: &str) -> String {
 pub fn find(files: &dyn TemplateFiles, folder: &str, path: &str) -> Result<String, String> {
     if path.starts_with('/') || path.starts_with('~') {
         return Err(
-            "is a path of one machine; a template may name files of the repository only".to_owned(),
+            "is a host-specific path; a template can use only files in the repository".to_owned(),
         );
     }
     let folders = std::iter::successors(Some(folder), |&folder| {
@@ -94,7 +94,7 @@ pub fn find(files: &dyn TemplateFiles, folder: &str, path: &str) -> Result<Strin
         .filter_map(|folder| normalize_path(&join(folder, path)))
         .peekable();
     if places.peek().is_none() {
-        return Err("leads out of the repository".to_owned());
+        return Err("points outside the repository".to_owned());
     }
     places
         .find(|path| files.kind(path).is_some())
@@ -118,8 +118,8 @@ mod tests {
         assert_eq!(at(".").as_deref(), Ok("images"));
         let deeper = find(&files, "images/x/y", "./a.sh");
         assert_eq!(deeper.as_deref(), Ok("images/a.sh"));
-        assert!(at("/etc/passwd").unwrap_err().contains("one machine"));
-        assert!(at("../../x").unwrap_err().contains("leads out"));
+        assert!(at("/etc/passwd").unwrap_err().contains("host-specific"));
+        assert!(at("../../x").unwrap_err().contains("points outside"));
         assert!(at("d").unwrap_err().contains("not in"));
     }
 }

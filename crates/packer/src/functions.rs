@@ -149,7 +149,7 @@ const TABLE: [(&str, usize, usize, BuiltinFunction); 100] = [
 ];
 
 const MANY: usize = usize::MAX;
-const ENV: &str = "works in the default of a variable only; use `var.NAME` here";
+const ENV: &str = "is allowed only in a variable's default; use `var.NAME` here";
 
 /// Unsupported functions, each with an alternative.
 const REFUSED: [(&str, &str); 15] = [
@@ -157,32 +157,36 @@ const REFUSED: [(&str, &str); 15] = [
     ("aws_secretsmanager_raw", SECRET),
     (
         "base64gzip",
-        "is not done here; give the text as it is and compress it in a step",
+        "is not supported; pass the plain text and compress it in a step",
     ),
     (
         "bcrypt",
-        "gives another text each time; compute the hash once and give it as a variable",
+        "returns a different value each time; compute the hash once and pass it as a variable",
     ),
-    ("consul_key", "asks a server; give the value as a variable"),
+    (
+        "consul_key",
+        "queries a server; pass the value as a variable",
+    ),
     ("rsadecrypt", SECRET),
     (
         "textdecodebase64",
-        "is not done here; `base64decode` reads UTF-8",
+        "is not supported; `base64decode` reads UTF-8",
     ),
     (
         "textencodebase64",
-        "is not done here; `base64encode` writes UTF-8",
+        "is not supported; `base64encode` writes UTF-8",
     ),
     ("uuid", RANDOM),
     ("uuidv4", RANDOM),
     ("vault", SECRET),
-    ("base64sha256", "is not a function of Packer"),
-    ("base64sha512", "is not a function of Packer"),
-    ("list", "is not a function of Packer; write `[...]`"),
-    ("map", "is not a function of Packer; write `{...}`"),
+    ("base64sha256", "is not a Packer function"),
+    ("base64sha512", "is not a Packer function"),
+    ("list", "is not a Packer function; write `[...]`"),
+    ("map", "is not a Packer function; write `{...}`"),
 ];
-const SECRET: &str = "asks for a secret; make it a variable with `sensitive = true` and give it a secret of the team";
-const RANDOM: &str = "gives another text each time; `uuidv5` gives the same for the same";
+const SECRET: &str =
+    "reads a secret; make it a variable with `sensitive = true` and set it from a team secret";
+const RANDOM: &str = "returns a different value each time; `uuidv5` is deterministic";
 
 /// Names of all functions, for suggestions.
 pub const NAMES: [&str; 103] = {
@@ -273,7 +277,7 @@ pub fn call(name: &str, values: &[HclValue], around: EvalEnvironment<'_>) -> Res
 /// A file of the repository as a text.
 pub fn read_text(around: EvalEnvironment<'_>, written: &str) -> Result<String> {
     let bytes = read(around, written)?;
-    String::from_utf8(bytes).map_err(|_| format!("`{written}` is no text in UTF-8"))
+    String::from_utf8(bytes).map_err(|_| format!("`{written}` is not UTF-8 text"))
 }
 
 fn read(around: EvalEnvironment<'_>, written: &str) -> Result<Vec<u8>> {
@@ -293,10 +297,13 @@ impl<'a> CallArguments<'a> {
     fn text(&self, at: usize) -> Result<Cow<'a, str>> {
         match &self.0[at] {
             HclValue::Text(text) => Ok(Cow::Borrowed(text)),
-            other => other
-                .to_text()
-                .map(Cow::Owned)
-                .ok_or_else(|| format!("argument {} is a text, found {}", at + 1, other.kind())),
+            other => other.to_text().map(Cow::Owned).ok_or_else(|| {
+                format!(
+                    "argument {} must be a string, found {}",
+                    at + 1,
+                    other.kind()
+                )
+            }),
         }
     }
 
@@ -311,14 +318,14 @@ impl<'a> CallArguments<'a> {
     fn integer(&self, at: usize) -> Result<i64> {
         let number = self.number(at)?;
         let whole = number.as_integer();
-        whole.ok_or_else(|| format!("argument {} is a whole number, found {number}", at + 1))
+        whole.ok_or_else(|| format!("argument {} must be a whole number, found {number}", at + 1))
     }
 
     fn list(&self, at: usize) -> Result<&'a [HclValue]> {
         match &self.0[at] {
             HclValue::List(items) => Ok(items),
             other => Err(format!(
-                "argument {} is a list, found {}",
+                "argument {} must be a list, found {}",
                 at + 1,
                 other.kind()
             )),
@@ -329,7 +336,7 @@ impl<'a> CallArguments<'a> {
         match &self.0[at] {
             HclValue::Object(items) => Ok(items),
             other => Err(format!(
-                "argument {} is an object, found {}",
+                "argument {} must be an object, found {}",
                 at + 1,
                 other.kind()
             )),
@@ -342,7 +349,7 @@ impl<'a> CallArguments<'a> {
             let text = item.to_text();
             text.ok_or_else(|| {
                 format!(
-                    "argument {} is a list of texts, and has {}",
+                    "argument {} must be a list of strings, but contains {}",
                     at + 1,
                     item.kind()
                 )

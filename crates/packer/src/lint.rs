@@ -29,10 +29,10 @@ pub fn lint(
     for (recipe, part) in uncacheable_parts(files, now, request, read) {
         let part = &read.recipes[recipe].parts[part];
         let message = format!(
-            "what `{}` does depends on the time, so each bake does it again",
+            "`{}` depends on the time, so it runs in every bake",
             part.label
         );
-        let hint = "keep `timestamp()` and `{{isotime}}` for names of images";
+        let hint = "use `timestamp()` and `{{isotime}}` only for image names";
         problems.push(
             TemplateProblem::refused(part.span, message)
                 .hint(hint)
@@ -56,8 +56,8 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
             .and_then(|default| default.literal());
         let is_there = default.is_some_and(|text| !text.is_empty() && !text.contains("{{"));
         if is_there && (variable.is_sensitive || looks_secret(&variable.name)) {
-            let message = format!("the secret `{}` stands in the template", variable.name);
-            let hint = "take the default out, and give the value where the template is used";
+            let message = format!("the secret `{}` is written in the template", variable.name);
+            let hint = "remove the default, and pass the value where the template is used";
             secret(
                 TemplateProblem::refused(variable.span, message).hint(hint),
                 problems,
@@ -80,7 +80,10 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
             // A login used only for the build VM is not a real secret.
             let own = attribute.name.starts_with("ssh_") || attribute.name.starts_with("winrm_");
             if looks_secret(&attribute.name) && !own && !text.is_empty() && !text.contains("{{") {
-                let message = format!("`{}` stands in the template in plain text", attribute.name);
+                let message = format!(
+                    "`{}` is written in the template in plain text",
+                    attribute.name
+                );
                 let hint = "make it a variable with `sensitive = true`";
                 secret(
                     TemplateProblem::refused(attribute.span, message).hint(hint),
@@ -162,7 +165,7 @@ fn plugins(read: &LoadedTemplate, problems: &mut TemplateProblems) {
         if !written.contains(|c: char| c.is_ascii_digit()) {
             let span = read.template.start();
             let message = format!(
-                "the plugin `{name}` has no version, so Packer may take another one tomorrow"
+                "the plugin `{name}` has no version, so Packer may select a different one later"
             );
             problems.push(TemplateProblem::reference(span, message).warning());
         }

@@ -169,7 +169,7 @@ pub fn resolve_builds(
                         TemplateProblem::expression(span, message).hint("give it a value")
                     }
                     None => {
-                        let message = "`sources` is a list such as [\"source.qemu.web\"]";
+                        let message = "`sources` must be a list such as [\"source.qemu.web\"]";
                         TemplateProblem::expression(span, message)
                     }
                 };
@@ -451,7 +451,7 @@ fn too_large(template: &ParsedTemplate, builds: usize, first: &str) -> TemplateP
     let message = format!(
         "{builds} builds with all their provisioners and post-processors are more than {PARTS_MAX} parts, or {STEPS_MAX} steps"
     );
-    let hint = format!("a pipeline makes one image: name its build, such as `only: [{first}]`");
+    let hint = format!("a pipeline builds one image: name its build, such as `only: [{first}]`");
     TemplateProblem::new(DiagnosticCode::TooLarge, template.start(), message).hint(hint)
 }
 
@@ -476,8 +476,8 @@ fn report_unused_downloads(
         .iter()
         .filter(|(_, place)| !is_used(place))
     {
-        let message = format!("`downloads` names `{name}`, but no build begins with that");
-        let hint = "it is written there as `iso_url` has it";
+        let message = format!("`downloads` names `{name}`, but no build uses that file");
+        let hint = "write it exactly as in `iso_url`";
         let problem = TemplateProblem::reference(template.start(), message).hint(hint);
         problems.push(problem.warning());
     }
@@ -511,7 +511,7 @@ fn report_unmatched_filter(
             .iter()
             .any(|name| glob_matches(only, name) || own(name))
         {
-            let message = format!("`only` names `{only}`, but no build is called so");
+            let message = format!("`only` names `{only}`, but no build has that name");
             let shown = names.iter().filter(|name| !name.contains("{{"));
             let shown: Vec<&str> = shown.take(20).map(String::as_str).collect();
             let hint = format!("there are: {}", shown.join(", "));
@@ -520,7 +520,7 @@ fn report_unmatched_filter(
     }
     if template.builds.is_empty() && !problems.failed() {
         let message = "the template has no `build`";
-        let hint = "the builds of a template may stand in another file: name the folder";
+        let hint = "the template's builds may be in another file: specify the directory";
         problems.push(TemplateProblem::reference(span, message).hint(hint));
     }
 }
@@ -536,7 +536,7 @@ fn report_undeclared_source(
     let near = oast_model::document::suggest::nearest(&used.reference, names);
     let hint = match near {
         Some(near) => format!("did you mean `{near}`?"),
-        None => "it may stand in another file: name the folder of the template".to_owned(),
+        None => "it may be in another file: specify the template's directory".to_owned(),
     };
     problems.push(TemplateProblem::reference(used.span, message).hint(hint));
 }
@@ -556,7 +556,7 @@ fn provision(mapper: &mut BuildMapper<'_>, told: &mut BlockSettings) -> Option<T
                 }
             }
             other => {
-                let message = format!("`override` is an object, found {}", other.kind());
+                let message = format!("`override` must be an object, found {}", other.kind());
                 mapper
                     .problems
                     .push(TemplateProblem::expression(over.span, message));
@@ -574,7 +574,7 @@ fn provision(mapper: &mut BuildMapper<'_>, told: &mut BlockSettings) -> Option<T
             "file" => upload::map(mapper, told, &mut notes),
             "ansible" | "ansible-local" if mapper.os == OsFamily::Windows => {
                 told.ignore_all();
-                let message = "Ansible plays in Windows from outside only, and nothing here reaches a machine on Azure";
+                let message = "Ansible can manage Windows only remotely, and a bake cannot connect to its Azure VM";
                 let hint = "do the same in `powershell` provisioners";
                 Err(mapper.refuse(told.span, message, hint))
             }
@@ -585,12 +585,12 @@ fn provision(mapper: &mut BuildMapper<'_>, told: &mut BlockSettings) -> Option<T
             "windows-update" if mapper.os == OsFamily::Windows => windows::updates(mapper, told),
             "windows-restart" if mapper.os == OsFamily::Windows => {
                 told.ignore_all();
-                notes.push("the machine starts again after every step".to_owned());
+                notes.push("the machine restarts after every step".to_owned());
                 Ok(Vec::new())
             }
             "breakpoint" => {
                 told.ignore(["disable", "note"]);
-                notes.push("a bake does not wait for people".to_owned());
+                notes.push("a bake does not wait for user input".to_owned());
                 Ok(Vec::new())
             }
             _ => {

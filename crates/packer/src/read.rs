@@ -144,7 +144,7 @@ pub fn template(
     let found = normalize_path(path).and_then(|path| files.kind(&path).map(|kind| (path, kind)));
     let Some((path, kind)) = found else {
         let message = format!("there is no template {path}");
-        let hint = "name a file such as images/web.pkr.hcl, or a folder of such files";
+        let hint = "specify a file such as images/web.pkr.hcl, or a directory of such files";
         problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         return ParsedTemplate::default();
     };
@@ -162,12 +162,12 @@ pub fn template(
         names.retain(|name| ends(name, [".pkr.hcl", ".pkr.json"]));
         let shown = if path.is_empty() { "." } else { path.as_str() };
         if names.is_empty() {
-            let message = format!("the folder `{shown}` has no template");
+            let message = format!("the directory `{shown}` has no template");
             let hint = "templates are files that end with .pkr.hcl";
             problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         }
         if names.len() > FILES_MAX {
-            let message = format!("the folder `{shown}` has more than {FILES_MAX} templates");
+            let message = format!("the directory `{shown}` has more than {FILES_MAX} templates");
             problems.push(TemplateProblem::refused(start(sources), message));
             names.truncate(FILES_MAX);
         }
@@ -179,8 +179,8 @@ pub fn template(
                     file,
                     ..HclSpan::default()
                 };
-                let message = "HCL in the form of JSON is not read";
-                let hint = "write it as HCL; JSON templates with `builders` are read";
+                let message = "HCL in JSON syntax is not supported";
+                let hint = "write it as HCL; JSON templates with `builders` are supported";
                 problems.push(TemplateProblem::refused(span, message).hint(hint));
             } else if name.ends_with(".json") || is_json(&text) {
                 json::read(&text, file, &mut template, problems);
@@ -238,7 +238,7 @@ pub fn values(text: &str, path: &str, file: u16, problems: &mut TemplateProblems
     }
     let body = crate::syntax::parser::HclParser::new(text, file, problems).file();
     for block in &body.blocks {
-        let message = "a file of values has no blocks";
+        let message = "a variables file cannot contain blocks";
         let hint = format!("write `{} = {{ ... }}`", block.kind);
         problems.push(TemplateProblem::syntax(block.span, message).hint(hint));
     }

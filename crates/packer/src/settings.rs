@@ -203,14 +203,14 @@ impl<'b> DynamicBlock<'b> {
     ) -> Result<DynamicBlock<'b>, Box<TemplateProblem>> {
         let wrong = |message: &str| Err(Box::new(TemplateProblem::syntax(block.span, message)));
         let Some((kind, _)) = block.labels.first() else {
-            return wrong("`dynamic` has the kind of its blocks behind it in quotes");
+            return wrong("`dynamic` must be followed by the block type in quotes");
         };
         let Some(each) = block.body.attribute("for_each") else {
             return wrong("`dynamic` needs `for_each`");
         };
         let mut inner = block.body.blocks.iter();
         let Some(content) = inner.find(|inner| inner.kind == "content") else {
-            return wrong("`dynamic` needs a block `content`");
+            return wrong("`dynamic` needs a `content` block");
         };
         let iterator = block.body.attribute("iterator");
         let iterator = match iterator.map(|iterator| &iterator.value.kind) {
@@ -231,7 +231,7 @@ impl<'b> DynamicBlock<'b> {
             HclValue::List(items) => (0_i64..).map(HclValue::from).zip(items).map(pair).collect(),
             HclValue::Later(later) => {
                 let message = format!(
-                    "how many blocks there are depends on `{}`",
+                    "the number of blocks depends on `{}`",
                     later.first_dependency().reference()
                 );
                 let hint = "give it a value";
@@ -240,7 +240,10 @@ impl<'b> DynamicBlock<'b> {
                 ));
             }
             other => {
-                let message = format!("`for_each` is a list or an object, found {}", other.kind());
+                let message = format!(
+                    "`for_each` must be a list or an object, found {}",
+                    other.kind()
+                );
                 return Err(Box::new(TemplateProblem::expression(
                     each.value.span,
                     message,
@@ -248,7 +251,7 @@ impl<'b> DynamicBlock<'b> {
             }
         };
         if items.len() > BLOCKS_MAX {
-            return wrong("`dynamic` makes too many blocks");
+            return wrong("`dynamic` generates too many blocks");
         }
         Ok(DynamicBlock {
             kind,
@@ -284,7 +287,7 @@ fn dynamic(
 ) -> Result<(), Box<TemplateProblem>> {
     let made = DynamicBlock::read(evaluator, block, scope)?;
     if all.len() + made.items.len() > BLOCKS_MAX {
-        let message = "`dynamic` makes too many blocks";
+        let message = "`dynamic` generates too many blocks";
         return Err(Box::new(TemplateProblem::syntax(block.span, message)));
     }
     for item in &made.items {

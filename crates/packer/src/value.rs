@@ -199,13 +199,13 @@ impl From<i64> for HclValue {
 }
 
 impl HclValue {
-    /// The type in words, for messages such as "expected a text, found a list".
+    /// The type in words, for messages such as "expected a string, found a list".
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Null => "null",
-            Self::Bool(_) => "a truth value",
+            Self::Bool(_) => "a boolean",
             Self::Number(_) => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::List(_) => "a list",
             Self::Object(_) => "an object",
             Self::Later(_) => "a value that is not known yet",
@@ -404,7 +404,7 @@ impl HclType {
         if matches!(value, HclValue::Null | HclValue::Later(_)) {
             return Ok(value);
         }
-        let wrong = |value: &HclValue| Err(format!("{self} is wanted, found {}", value.kind()));
+        let wrong = |value: &HclValue| Err(format!("expected {self}, found {}", value.kind()));
         match (self, value) {
             (Self::Any, value) => Ok(value),
             (Self::Text, value) => match value.to_text() {
@@ -415,11 +415,11 @@ impl HclType {
             | (Self::Bool, value @ HclValue::Bool(_)) => Ok(value),
             (Self::Number, HclValue::Text(text)) => HclNumber::parse(&text)
                 .map(HclValue::Number)
-                .ok_or_else(|| format!("a number is wanted, found {text:?}")),
+                .ok_or_else(|| format!("expected a number, found {text:?}")),
             (Self::Bool, HclValue::Text(text)) => match text.as_str() {
                 "true" | "1" => Ok(HclValue::Bool(true)),
                 "false" | "0" => Ok(HclValue::Bool(false)),
-                _ => Err(format!("true or false is wanted, found {text:?}")),
+                _ => Err(format!("expected true or false, found {text:?}")),
             },
             (Self::List(of) | Self::Set(of), HclValue::List(items)) => {
                 let items = items.into_iter().map(|item| of.convert(item));
@@ -444,7 +444,7 @@ impl HclType {
             (Self::Tuple(types), HclValue::List(items)) => {
                 if types.len() != items.len() {
                     return Err(format!(
-                        "{} items are wanted, found {}",
+                        "expected {} items, found {}",
                         types.len(),
                         items.len()
                     ));
@@ -483,7 +483,7 @@ pub fn sort_and_dedup(items: &mut Vec<HclValue>) {
 fn unify_types<'a>(items: impl Iterator<Item = &'a mut HclValue>) {
     let items: Vec<&mut HclValue> = items.collect();
     let kinds: BTreeSet<&str> = items.iter().map(|item| item.kind()).collect();
-    if kinds.len() < 2 || !kinds.contains("a text") {
+    if kinds.len() < 2 || !kinds.contains("a string") {
         return;
     }
     for item in items {

@@ -154,7 +154,7 @@ fn read_variable_files(
                 };
                 problems.push(TemplateProblem::reference(
                     span,
-                    format!("the file of values {written} {why}"),
+                    format!("the variables file {written} {why}"),
                 ));
                 continue;
             }
@@ -389,7 +389,7 @@ impl ValueResolver<'_> {
                 .next()
                 .map_or("", |problem| problem.message.as_str());
             let message = format!(
-                "the value given for `{}` is no {kind}: {why}",
+                "the value given for `{}` is not of type {kind}: {why}",
                 variable.name
             );
             let hint = "write it as in HCL, such as [\"a\", \"b\"]";
@@ -463,7 +463,7 @@ impl ValueResolver<'_> {
             }
         }
         for (variable, _) in open {
-            let message = format!("variable `{}` is made of itself", variable.name);
+            let message = format!("variable `{}` refers to itself", variable.name);
             self.problems
                 .push(TemplateProblem::reference(variable.span, message));
         }
@@ -678,7 +678,7 @@ impl ValueResolver<'_> {
                 .iter()
                 .find(|local| DependencyNode::Local(&local.name) == at);
             let span = first.map_or_else(|| self.template.start(), |local| local.span);
-            let message = format!("a value is made of itself: {}", names.join(" needs "));
+            let message = format!("a value refers to itself: {}", names.join(" needs "));
             self.problems
                 .push(TemplateProblem::reference(span, message));
         }

@@ -207,9 +207,7 @@ impl LoadedContext {
         let (shown, path) = (shorten(source), inside(&self.stored.folder, source));
         if !path.is_empty() && !files.may_have(&path) {
             let hint = match files.may_have(&clean(source)) {
-                true => {
-                    "it is at the top of the repository: set `dockerfile.context` to `.`".to_owned()
-                }
+                true => "it is in the repository root: set `dockerfile.context` to `.`".to_owned(),
                 false => match similar_path(files, &path) {
                     Some(similar) => format!("{similar} If not, commit it"),
                     None => "commit it, or create it with RUN".to_owned(),

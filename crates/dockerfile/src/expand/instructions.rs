@@ -40,7 +40,7 @@ impl StageExpander<'_> {
             let directory = clean(directory);
             if !directory.is_empty() && !request.files.may_have(&directory) {
                 let message = format!("the repository has no directory {}", shorten(&directory));
-                let hint = "a context is a path from the top of the repository";
+                let hint = "a context is relative to the repository root";
                 return Err(request.key_error(message, hint));
             }
             let context = LoadedContext::load(request.files, &directory, rules)?;
@@ -169,7 +169,7 @@ impl StageExpander<'_> {
         let Some(name) = self.request.build.secrets.get(id) else {
             let id = shorten(id);
             let missing = InstructionError::new(
-                format!("the secret `{id}` is not given"),
+                format!("the secret `{id}` is not provided"),
                 format!("add `secrets: {{ {id}: TEAM_SECRET }}` to the stage's `dockerfile`"),
             );
             if is_required {
@@ -229,7 +229,7 @@ impl StageExpander<'_> {
                     file.path,
                     shorten(key)
                 );
-                let hint = "write the name as the Dockerfile has it, or remove it";
+                let hint = "write the name as it appears in the Dockerfile, or remove it";
                 self.result.warnings.push(request.key_error(message, hint));
             }
         }

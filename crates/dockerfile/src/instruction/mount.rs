@@ -68,7 +68,7 @@ impl MountOptions {
         let mut kinds = KINDS.into_iter();
         let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(written))
         else {
-            let message = format!("`{}` is not a type of mount", shorten(written));
+            let message = format!("`{}` is not a mount type", shorten(written));
             return refuse(message, suggest(written, &KINDS.map(|(name, ..)| name)));
         };
         let known: Vec<&str> = own.split(' ').chain(["target", "ro", "rw"]).collect();

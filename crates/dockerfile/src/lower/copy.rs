@@ -66,7 +66,7 @@ impl StageState {
             docker.unpack = flags.switch("unpack").unwrap_or(false);
             docker.sources.push(DockerSource::Path(url.clone()));
         } else if flags.get("checksum").is_some() || flags.get("keep-git-dir").is_some() {
-            let message = "`--checksum` and `--keep-git-dir` are not for files of the context";
+            let message = "`--checksum` and `--keep-git-dir` do not apply to files in the context";
             return refuse(message, "remove the flag");
         } else {
             if !paths.is_empty() {
@@ -155,7 +155,7 @@ fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     }
     if copy.paths.len() + copy.heredocs.len() > 1 {
         return refuse(
-            "`--checksum` is for one source",
+            "`--checksum` applies to only one source",
             "give each URL its own ADD",
         );
     }

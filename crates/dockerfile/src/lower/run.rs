@@ -157,7 +157,7 @@ fn check_supported(run: &RunInstruction) -> InstructionResult<()> {
     if run.flags.get("device").is_some() {
         return unsupported(
             "`--device`",
-            "steps get no devices of the worker: remove the flag",
+            "steps cannot use the worker's devices: remove the flag",
         );
     }
     if let Some(mode) = run.flags.get("security").filter(|mode| *mode != "sandbox") {
@@ -213,7 +213,7 @@ fn parse_size(text: &str) -> InstructionResult<u64> {
         Some(size) => Ok(size),
         None => refuse(
             format!("`{}` is not a size", shorten(text)),
-            "write one such as `64m`",
+            "use a size such as `64m`",
         ),
     }
 }

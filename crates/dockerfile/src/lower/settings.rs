@@ -44,7 +44,7 @@ impl StageState {
             Instruction::Env(pairs) => {
                 let pairs = expand_pairs(scope, pairs)?;
                 if let Some((name, _)) = pairs.iter().find(|(name, _)| name.contains('=')) {
-                    let message = format!("`{}` is not a variable's name", shorten(name));
+                    let message = format!("`{}` is not a valid variable name", shorten(name));
                     return refuse(message, "remove its `=`");
                 }
                 self.set_env(pairs);
@@ -212,14 +212,14 @@ fn health_check(
             Some(Ok(millis)) => Ok(Some(TimeSpan::from_millis(millis))),
             _ => refuse(
                 format!("`--{name}={}` is not a duration", shorten(text)),
-                "write one such as `30s` or `1m30s`",
+                "use a duration such as `30s` or `1m30s`",
             ),
         }
     };
     let retries = flags.get("retries").unwrap_or("0");
     let Ok(retries) = retries.parse::<u32>() else {
         let message = format!("`--retries={}` is not a number", shorten(retries));
-        return refuse(message, "write one such as `3`");
+        return refuse(message, "use a number such as `3`");
     };
     Ok(ContainerHealthCheck {
         test,

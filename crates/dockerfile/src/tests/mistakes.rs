@@ -12,13 +12,13 @@ const INSTRUCTIONS: [(&str, &str); 47] = [
     ("RUN", "RUN has no arguments"),
     ("RUN []", "RUN has no command"),
     ("RUN [\"a\", 1]", "other than strings"),
-    ("RUN <<EOF", "has no end"),
+    ("RUN <<EOF", "is not terminated"),
     ("RUN --mounts=a b", "did you mean `mount`?"),
     ("RUN --network=bridge a", "not a network"),
     ("RUN --security=insecure a", "always run in a sandbox"),
     ("RUN --device=gpu a", "`--device` is not supported"),
     ("RUN --mount=type=ssh a", "--mount=type=secret"),
-    ("RUN --mount=type=volume,target=/a a", "not a type of mount"),
+    ("RUN --mount=type=volume,target=/a a", "not a mount type"),
     ("RUN --mount=type=cache,target a", "`target` has no value"),
     (
         "RUN --mount=type=cache,target=/a,from=b a",
@@ -140,7 +140,7 @@ fn options_without_an_effect_are_warnings() {
     let file = "FROM node\nARG VERSION\nRUN --mount=type=secret,id=optional a\n";
     let warnings = texts(&expanded(keys, &[("Dockerfile", file)]).1.warnings);
     let expected = [
-        "`optional` is not given",
+        "`optional` is not provided",
         "`VERSION`?",
         "`secrets`",
         "`contexts`",

@@ -59,10 +59,7 @@ pub(super) fn pairs(value: HclValue, span: HclSpan) -> EvalResult<Vec<(HclValue,
             .collect()),
         other => eval_error(
             span,
-            format!(
-                "`for` goes through a list or an object, found {}",
-                other.kind()
-            ),
+            format!("`for` requires a list or an object, found {}", other.kind()),
         ),
     }
 }
@@ -70,7 +67,7 @@ pub(super) fn pairs(value: HclValue, span: HclSpan) -> EvalResult<Vec<(HclValue,
 pub(super) fn expect_bool(value: HclValue, span: HclSpan) -> EvalResult<bool> {
     match HclType::Bool.convert(value) {
         Ok(HclValue::Bool(truth)) => Ok(truth),
-        Ok(_) => eval_error(span, "true or false is wanted, found null"),
+        Ok(_) => eval_error(span, "expected true or false, found null"),
         Err(why) => eval_error(span, why),
     }
 }
@@ -78,7 +75,7 @@ pub(super) fn expect_bool(value: HclValue, span: HclSpan) -> EvalResult<bool> {
 pub(super) fn number(value: HclValue, span: HclSpan) -> EvalResult<HclNumber> {
     match HclType::Number.convert(value) {
         Ok(HclValue::Number(number)) => Ok(number),
-        Ok(_) => eval_error(span, "a number is wanted, found null"),
+        Ok(_) => eval_error(span, "expected a number, found null"),
         Err(why) => eval_error(span, why),
     }
 }
@@ -97,11 +94,11 @@ pub(super) fn unknown_name(name: &str, scope: EvalScope<'_>, span: HclSpan) -> E
         known.push(inner.name);
         frame = inner.outer;
     }
-    let mut problem = TemplateProblem::reference(span, format!("nothing is called `{name}` here"));
+    let mut problem = TemplateProblem::reference(span, format!("unknown name `{name}`"));
     problem = match nearest(name, known.iter().copied()) {
         Some(near) => problem.hint(format!("did you mean `{near}`?")),
         None if scope.roots.contains_key("var") => problem.hint(format!(
-            "a variable is `var.{name}`, a text is `\"{name}\"`"
+            "write `var.{name}` for a variable, or `\"{name}\"` for a string"
         )),
         None => problem,
     };
@@ -118,7 +115,7 @@ pub(super) fn field(value: HclValue, name: &str, of: &HclExpr, span: HclSpan) ->
         },
         HclValue::List(_) => {
             let message = format!("a list has no `{name}`");
-            let hint = format!("`[*].{name}` takes it of each item");
+            let hint = format!("`[*].{name}` reads it from each item");
             Err(Box::new(
                 TemplateProblem::expression(span, message).hint(hint),
             ))
@@ -171,7 +168,7 @@ pub(super) fn index(value: HclValue, by: &HclValue, of: &HclExpr, span: HclSpan)
         HclValue::Later(later) => Ok(HclValue::Later(later.derived())),
         HclValue::Object(_) => match by.to_text() {
             Some(name) => field(value, &name, of, span),
-            None => eval_error(span, format!("a key is a text, found {}", by.kind())),
+            None => eval_error(span, format!("a key must be a string, found {}", by.kind())),
         },
         HclValue::List(mut items) => {
             let place = number(by.clone(), span)?.as_integer();
@@ -180,7 +177,10 @@ pub(super) fn index(value: HclValue, by: &HclValue, of: &HclExpr, span: HclSpan)
                 Some(place) => Ok(items.swap_remove(place)),
                 None => eval_error(
                     span,
-                    format!("the list has {} items, and none at {by}", items.len()),
+                    format!(
+                        "the list has {} items, so there is no index {by}",
+                        items.len()
+                    ),
                 ),
             }
         }

@@ -36,7 +36,7 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
         name, arguments, ..
     } = &expr.kind
     else {
-        return wrong(expr, "this is no type");
+        return wrong(expr, "this is not a type");
     };
     match (name.as_str(), arguments.as_slice()) {
         ("list", [of]) => Ok(HclType::List(Box::new(kind(of)?))),
@@ -54,13 +54,13 @@ pub fn kind(expr: &HclExpr) -> EvalResult<HclType> {
                 let mut object = BTreeMap::new();
                 for (name, of) in members {
                     let Some(name) = name.literal() else {
-                        return wrong(name, "the name of a member is a plain word");
+                        return wrong(name, "an attribute name must be an identifier");
                     };
                     object.insert(name.to_owned(), member(of)?);
                 }
                 Ok(HclType::Object(object))
             }
-            _ => wrong(of, "`object` takes members with their types"),
+            _ => wrong(of, "`object` takes attributes with their types"),
         },
         _ => wrong(expr, &format!("there is no type `{name}(...)`")),
     }
@@ -114,7 +114,7 @@ fn constant(expr: &HclExpr) -> EvalResult {
         _ => match expr.literal() {
             Some(text) => Ok(HclValue::from(text)),
             None => {
-                let message = "a default in a type is a plain value";
+                let message = "a default in a type must be a literal value";
                 Err(Box::new(TemplateProblem::expression(expr.span, message)))
             }
         },

@@ -114,7 +114,7 @@ pub(super) fn index(given: &CallArguments<'_>) -> Result {
     let place = found.and_then(|place| i64::try_from(place).ok());
     place
         .map(HclValue::from)
-        .ok_or_else(|| "the list does not have it".to_owned())
+        .ok_or_else(|| "the list does not contain the value".to_owned())
 }
 
 pub(super) fn keys(given: &CallArguments<'_>) -> Result {
@@ -218,14 +218,14 @@ pub(super) fn setproduct(given: &CallArguments<'_>) -> Result {
 pub(super) fn slice(given: &CallArguments<'_>) -> Result {
     let items = given.list(0)?;
     let place =
-        |at| usize::try_from(given.integer(at)?).map_err(|_| "a place is negative".to_owned());
+        |at| usize::try_from(given.integer(at)?).map_err(|_| "an index is negative".to_owned());
     let (from, to) = (place(1)?, place(2)?);
     let found = items
         .get(from..to)
         .map(|part| HclValue::List(part.to_vec()));
     found.ok_or_else(|| {
         format!(
-            "the list has {} items, and no part {from} to {to}",
+            "the list has {} items, so there is no slice {from} to {to}",
             items.len()
         )
     })
@@ -243,12 +243,12 @@ pub(super) fn transpose(given: &CallArguments<'_>) -> Result {
     let mut turned: BTreeMap<String, HclValue> = BTreeMap::new();
     for (key, items) in given.object(0)? {
         let HclValue::List(items) = items else {
-            return Err(format!("`{key}` is a list, found {}", items.kind()));
+            return Err(format!("`{key}` must be a list, found {}", items.kind()));
         };
         for item in items {
             let name = item
                 .to_text()
-                .ok_or_else(|| format!("`{key}` is a list of texts"))?;
+                .ok_or_else(|| format!("`{key}` must be a list of strings"))?;
             let row = turned
                 .entry(name)
                 .or_insert_with(|| HclValue::List(Vec::new()));
@@ -268,7 +268,7 @@ pub(super) fn zipmap(given: &CallArguments<'_>) -> Result {
     let (keys, items) = (given.texts(0)?, given.list(1)?);
     if keys.len() != items.len() {
         return Err(format!(
-            "{} keys and {} values do not fit",
+            "{} keys and {} values do not match",
             keys.len(),
             items.len()
         ));

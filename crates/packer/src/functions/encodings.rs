@@ -20,10 +20,10 @@ pub(super) fn base64decode(given: &CallArguments<'_>) -> Result {
     let text = given.text(0)?;
     let bytes = STANDARD
         .decode(text.as_bytes())
-        .map_err(|_| "it is no base64".to_owned())?;
+        .map_err(|_| "it is not valid base64".to_owned())?;
     let text = String::from_utf8(bytes);
     text.map(HclValue::Text)
-        .map_err(|_| "the result is no text in UTF-8".to_owned())
+        .map_err(|_| "the result is not UTF-8 text".to_owned())
 }
 
 fn hexadecimal(bytes: &[u8]) -> HclValue {
@@ -71,7 +71,7 @@ pub(super) fn uuidv5(given: &CallArguments<'_>) -> Result {
     let number = (digits.len() == 32)
         .then(|| u128::from_str_radix(&digits, 16).ok())
         .flatten();
-    let number = number.ok_or_else(|| format!("{space:?} is no space of UUIDs"))?;
+    let number = number.ok_or_else(|| format!("{space:?} is not a UUID namespace"))?;
     let mut bytes = number.to_be_bytes().to_vec();
     bytes.extend_from_slice(given.text(1)?.as_bytes());
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &bytes);
@@ -121,7 +121,7 @@ pub(super) fn jsonencode(given: &CallArguments<'_>) -> Result {
 pub(super) fn jsondecode(given: &CallArguments<'_>) -> Result {
     let json = serde_json::from_str(&given.text(0)?);
     json.map(|json| HclValue::from_json(&json))
-        .map_err(|err| format!("it is no JSON: {err}"))
+        .map_err(|err| format!("it is not valid JSON: {err}"))
 }
 
 pub(super) fn yamldecode(given: &CallArguments<'_>) -> Result {
@@ -155,7 +155,7 @@ pub(super) fn yamldecode(given: &CallArguments<'_>) -> Result {
         .find(|problem| problem.severity == DiagnosticSeverity::Error);
     if let Some(problem) = wrong {
         return Err(format!(
-            "it is no YAML: line {}: {}",
+            "it is not valid YAML: line {}: {}",
             problem.place.line, problem.message
         ));
     }
@@ -217,11 +217,11 @@ pub(super) fn csvdecode(given: &CallArguments<'_>) -> Result {
     let mut rows = rows(&text)?.into_iter();
     let names = rows
         .next()
-        .ok_or_else(|| "the first line with the names is missing".to_owned())?;
+        .ok_or_else(|| "the header line is missing".to_owned())?;
     let object = |row: Vec<String>| {
         if row.len() != names.len() {
             return Err(format!(
-                "a line has {} fields in place of {}",
+                "a line has {} fields instead of {}",
                 row.len(),
                 names.len()
             ));

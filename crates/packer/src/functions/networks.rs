@@ -16,7 +16,7 @@ struct IpNetwork {
 
 impl IpNetwork {
     fn parse(text: &str) -> Result<IpNetwork> {
-        let wrong = || format!("{text:?} is no network such as 10.0.0.0/8");
+        let wrong = || format!("{text:?} is not a network such as 10.0.0.0/8");
         let (address, length) = text.split_once('/').ok_or_else(wrong)?;
         let length: u32 = length.parse().map_err(|_| wrong())?;
         let (number, bits) = match address.parse().map_err(|_| wrong())? {
@@ -91,7 +91,7 @@ pub(super) fn subnet(given: &CallArguments<'_>) -> Result {
         .ok()
         .filter(|longer| *longer <= network.bits - network.length);
     let longer =
-        longer.ok_or_else(|| format!("{} has no room for that", network.cidr_notation()))?;
+        longer.ok_or_else(|| format!("{} has no room for that prefix", network.cidr_notation()))?;
     let number =
         u128::try_from(given.integer(2)?).map_err(|_| "the number is negative".to_owned())?;
     let length = network.length + longer;
@@ -115,7 +115,7 @@ pub(super) fn subnet(given: &CallArguments<'_>) -> Result {
 /// Consecutive subnets of the given lengths.
 pub(super) fn subnets(given: &CallArguments<'_>) -> Result {
     let network = IpNetwork::parse(&given.text(0)?)?;
-    let full = || format!("{} has no room for these", network.cidr_notation());
+    let full = || format!("{} has no room for these subnets", network.cidr_notation());
     let end = network
         .size(network.length)
         .and_then(|size| network.first.checked_add(size));

@@ -7,7 +7,8 @@ use crate::value::{HclNumber, HclValue};
 const RANGE_MAX: usize = 1024;
 
 fn finite(float: f64) -> Result {
-    let number = HclNumber::from_float(float).ok_or_else(|| "the result is no number".to_owned());
+    let number =
+        HclNumber::from_float(float).ok_or_else(|| "the result is not a number".to_owned());
     number.map(HclValue::Number)
 }
 
@@ -69,11 +70,11 @@ pub(super) fn parseint(given: &CallArguments<'_>) -> Result {
     let base = u32::try_from(given.integer(1)?)
         .ok()
         .filter(|base| (2..=36).contains(base));
-    let base = base.ok_or_else(|| "the base is 2 to 36".to_owned())?;
+    let base = base.ok_or_else(|| "the base must be between 2 and 36".to_owned())?;
     let number = i64::from_str_radix(&text, base);
     number
         .map(HclValue::from)
-        .map_err(|_| format!("{text:?} is no number of base {base}"))
+        .map_err(|_| format!("{text:?} is not a number in base {base}"))
 }
 
 /// `range(end)`, `range(start, end)`, `range(start, end, step)`

@@ -220,7 +220,7 @@ pub fn compile_regex(pattern: &str) -> Result<Regex> {
         let text = err.to_string();
         let why = text.lines().last().unwrap_or_default();
         format!(
-            "{pattern:?} is no regular expression: {}",
+            "{pattern:?} is not a valid regular expression: {}",
             why.trim_start_matches("error: ")
         )
     })
@@ -349,15 +349,17 @@ fn formatted(pattern: &str, arguments: &[HclValue]) -> Result<String> {
         if signs.next_if_eq(&'[').is_some() {
             let place = digits(&mut signs).unwrap_or(0);
             if place == 0 || signs.next() != Some(']') {
-                return Err("`[` is followed by the number of an argument".to_owned());
+                return Err("`[` must be followed by an argument number".to_owned());
             }
             next = place - 1;
         }
         if field.width > WIDTH_MAX || field.precision.is_some_and(|p| p > WIDTH_MAX) {
-            return Err(format!("a field is at most {WIDTH_MAX} wide"));
+            return Err(format!(
+                "a field can be at most {WIDTH_MAX} characters wide"
+            ));
         }
         let Some(verb) = signs.next() else {
-            return Err("the text ends behind `%`".to_owned());
+            return Err("the format string ends after `%`".to_owned());
         };
         if verb == '%' {
             text.push('%');
@@ -372,7 +374,7 @@ fn formatted(pattern: &str, arguments: &[HclValue]) -> Result<String> {
     }
     if used < arguments.len() {
         return Err(format!(
-            "{} arguments, and {used} are used",
+            "{} arguments are given, but {used} are used",
             arguments.len()
         ));
     }
@@ -409,7 +411,8 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
         'v' => Ok(value.to_json().to_string()),
         's' => {
             let text = value.to_text();
-            let text = text.ok_or_else(|| format!("`%s` takes a text, found {}", value.kind()))?;
+            let text =
+                text.ok_or_else(|| format!("`%s` takes a string, found {}", value.kind()))?;
             Ok(match field.precision {
                 Some(most) => text.chars().take(most).collect(),
                 None => text,
@@ -417,7 +420,7 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
         }
         'q' => match value.to_text() {
             Some(text) => Ok(serde_json::json!(text).to_string()),
-            None => Err(format!("`%q` takes a text, found {}", value.kind())),
+            None => Err(format!("`%q` takes a string, found {}", value.kind())),
         },
         't' => match crate::value::HclType::Bool.convert(value.clone()) {
             Ok(HclValue::Bool(truth)) => Ok(truth.to_string()),

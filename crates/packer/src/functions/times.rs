@@ -54,7 +54,7 @@ pub(super) fn timestamp(given: &CallArguments<'_>) -> Result {
 
 /// Parses a time and keeps its zone offset.
 fn parse(text: &str) -> Result<Zoned> {
-    let wrong = || format!("{text:?} is no time such as 2026-01-02T03:04:05Z");
+    let wrong = || format!("{text:?} is not a timestamp such as 2026-01-02T03:04:05Z");
     let time: Timestamp = text.parse().map_err(|_| wrong())?;
     let zone = match text.get(text.len().saturating_sub(6)..) {
         Some(zone) if zone.starts_with(['+', '-']) => {
@@ -75,11 +75,11 @@ fn parse(text: &str) -> Result<Zoned> {
 pub(super) fn timeadd(given: &CallArguments<'_>) -> Result {
     let time = parse(&given.text(0)?)?;
     let length = given.text(1)?;
-    let length = duration(&length)
-        .ok_or_else(|| format!("{length:?} is no length of time such as 1h30m"))?;
+    let length =
+        duration(&length).ok_or_else(|| format!("{length:?} is not a duration such as 1h30m"))?;
     let sum = time
         .checked_add(length)
-        .map_err(|_| "the result is no time".to_owned())?;
+        .map_err(|_| "the result is not a valid timestamp".to_owned())?;
     Ok(HclValue::Text(format_go_layout(
         &sum,
         "2006-01-02T15:04:05Z07:00",
@@ -178,7 +178,7 @@ pub(super) fn formatdate(given: &CallArguments<'_>) -> Result {
             "Z" => write!(text, "{}", zone(&time, ":")),
             _ if c.is_ascii_alphabetic() => {
                 return Err(format!(
-                    "`{token}` is no part of a time; letters stand in quotes: '...'"
+                    "`{token}` is not a date format specifier; put literal letters in quotes: '...'"
                 ));
             }
             other => write!(text, "{other}"),
@@ -267,5 +267,5 @@ pub(super) fn strftime(given: &CallArguments<'_>) -> Result {
     let time = given.1.now.to_zoned(TimeZone::UTC);
     let text = jiff::fmt::strtime::format(form.as_bytes(), &time);
     text.map(HclValue::Text)
-        .map_err(|err| format!("{form:?} is no form of a time: {err}"))
+        .map_err(|err| format!("{form:?} is not a valid time format: {err}"))
 }

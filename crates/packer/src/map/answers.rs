@@ -29,7 +29,7 @@ use crate::value::{DeferredPiece, HclValue};
 /// The hint for an unsupported setting in an answer file.
 const ELSEWHERE: &str = "do the same in a `shell` provisioner";
 /// Why answers that contain an unknown value are rejected.
-pub(super) const UNKNOWN: &str = "a part of it depends on a value that is not known here";
+pub(super) const UNKNOWN: &str = "part of it depends on a value that is not known here";
 
 /// The directory that holds the installer's commands while the answer file's commands run.
 const TOOLS: &str = "/var/tmp/oast-installer";
@@ -275,7 +275,7 @@ impl InstallerAnswers {
             YamlValue::List(items) => items,
             _ if node.is_null() => &[],
             _ => {
-                let message = format!("`{name}` is a list, found {}", node.kind());
+                let message = format!("`{name}` must be a list, found {}", node.kind());
                 self.error_at(node, message, "begin each item with `- `");
                 &[]
             }
@@ -296,7 +296,7 @@ impl InstallerAnswers {
     pub(super) fn read_locale(&mut self, node: &YamlNode) {
         self.locale = node.scalar().and_then(locale);
         if self.locale.is_none() && !node.is_null() && yaml_bool(node) != Some(false) {
-            let message = "`locale` is ignored, because it is not the name of a locale";
+            let message = "`locale` is ignored, because it is not a locale name";
             self.warn_with_hint(node, message, "write it as `de_DE.UTF-8`");
         }
     }
@@ -318,7 +318,7 @@ impl InstallerAnswers {
                 None => {
                     self.refuse_at(
                         item,
-                        "this is more than a package's name, such as a version or snap",
+                        "this is more than a package name, such as a version or snap",
                     );
                 }
             }
@@ -353,11 +353,14 @@ impl InstallerAnswers {
     }
 
     fn not_a_command(&mut self, name: &str, node: &YamlNode) {
-        let message = format!("`{name}` has {} here, where a text is wanted", node.kind());
+        let message = format!(
+            "`{name}` has {} here, where a string is expected",
+            node.kind()
+        );
         let hint = match &node.value {
             YamlValue::Map(entries) => match entries.first() {
                 Some((key, _)) => format!(
-                    "a text with `: ` in it needs quotes: '{}: ...'",
+                    "a string that contains `: ` needs quotes: '{}: ...'",
                     oast_model::document::reader::shorten(&key.text)
                 ),
                 None => "write the command".to_owned(),
@@ -371,7 +374,7 @@ impl InstallerAnswers {
     fn warn_if_retyped(&mut self, node: &YamlNode) {
         if let Some(printed) = python::reprinted(node) {
             let text = node.scalar().unwrap_or_default();
-            let message = format!("without quotes `{text}` is {printed} for its reader");
+            let message = format!("without quotes, `{text}` is read as {printed}");
             self.warn_at(node, message);
         }
     }
@@ -389,7 +392,7 @@ impl InstallerAnswers {
         for person in &self.people {
             if matches!(person.password, Some(AccountPassword::Plain(_))) {
                 let message = format!(
-                    "{file} has the password of `{}` in plain text, and every machine of the image takes it",
+                    "{file} has the password of `{}` in plain text, and every VM from the image accepts it",
                     person.name
                 );
                 let hint = "write its hash (`openssl passwd -6`), or lock the account in the last provisioner";
@@ -402,7 +405,7 @@ impl InstallerAnswers {
         if has_placeholder(&script) && !mapper.is_open {
             self.refuse(UNKNOWN);
         } else if has_placeholder(&seed.text) && !has_placeholder(&script) {
-            let note = "keys and passwords that only one person's machine has are left out";
+            let note = "keys and passwords that exist only on a user's machine are omitted";
             self.notes.push(note.to_owned());
         }
         for remark in &self.remarks {

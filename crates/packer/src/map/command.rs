@@ -47,7 +47,7 @@ pub fn parse_command(command: &str) -> Result<ExecuteCommand, String> {
 /// Parses a nested command and returns whether it runs the script.
 fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<bool, String> {
     if depth > DEPTH_MAX {
-        return Err("commands stand too deeply within commands".to_owned());
+        return Err("commands are nested too deeply".to_owned());
     }
     let mut found = false;
     for single in commands(command)? {
@@ -60,7 +60,7 @@ fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<b
                 .find(|token| !matches!(token, ShellToken::Word(word) if word == VARIABLES));
             if !matches!(first, Some(ShellToken::Word(word)) if matches!(word.as_str(), "echo" | "printf" | "yes"))
             {
-                return Err("only `echo` can stand before `|`".to_owned());
+                return Err("only `echo` is allowed before `|`".to_owned());
             }
         }
         let words: Vec<&str> = last
@@ -127,7 +127,7 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                     .iter()
                     .find(|word| word.contains(['<', '>', '$']));
                 return match redirected {
-                    Some(word) => Err(format!("`{word}` behind the script is not understood")),
+                    Some(word) => Err(format!("`{word}` after the script is not understood")),
                     None => Ok(true),
                 };
             }

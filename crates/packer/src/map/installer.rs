@@ -43,10 +43,10 @@ pub(super) fn map(
     let name = if name.is_empty() { usual } else { name };
     let Some(seed) = seed::find(mapper, told, name, Some(folder))? else {
         let message = format!(
-            "this source types into an installer, and its answers (`{name}`) are not in the repository"
+            "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
         );
         let hint = format!(
-            "`from: {}-{release}` beside `packer:` begins with that system, made of its packages",
+            "`from: {}-{release}` next to `packer:` starts from that system, built from its packages",
             distribution.as_str()
         );
         return Err(mapper.refuse(told.span, message, hint));

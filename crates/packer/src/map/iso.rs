@@ -57,7 +57,11 @@ pub(super) fn map(
         let text = mapper.text_of(&line.value, line.span, &FIELDS)?;
         if let Err(why) = keystrokes::parse_keystrokes(&text) {
             let message = format!("`boot_command` {why}");
-            return Err(mapper.refuse(line.span, message, "type what such a keyboard has"));
+            return Err(mapper.refuse(
+                line.span,
+                message,
+                "use only keys that such a keyboard has",
+            ));
         }
         keys.push(text);
     }
@@ -76,8 +80,8 @@ pub(super) fn map(
     let served = answer_file(mapper, told, &typed)?;
     let said = served.iter().map(|(_, text)| text).chain(texts.values());
     if !said.chain([&typed]).any(|text| restarts(text)) {
-        let message = "nothing that is typed or served says that the machine is restarted when a system is installed, so the provisioners would work in the ISO's live system";
-        let hint = "have the installation end with `reboot`; or begin with something else: `from:` beside `packer:`";
+        let message = "neither the boot command nor the served files reboot the VM after installation, so the provisioners would run in the ISO's live system";
+        let hint = "end the installation with `reboot`, or set another base with `from:` next to `packer:`";
         return Err(mapper.refuse(told.span, message, hint));
     }
     let drive = arguments::drive(mapper, told)?;
@@ -111,12 +115,11 @@ pub(super) fn map(
 fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<()> {
     if mapper.os == OsFamily::Windows {
         let message =
-            "this source types into an installer of Windows, whose disks are changed on Azure only";
+            "this source runs a Windows installer, but Windows images can be baked only on Azure";
         return Err(mapper.refuse(told.span, message, FROM));
     }
     if arch(told) == Arch::Arm64 {
-        let message =
-            "this source types into an installer for arm64, and machines here are for amd64";
+        let message = "this source runs an arm64 installer, but installer VMs are amd64";
         return Err(mapper.refuse(told.span, message, FROM));
     }
     for name in ["floppy_files", "floppy_dirs", "floppy_content"] {
@@ -124,8 +127,8 @@ fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapRes
         if let Some(span) = span
             && !mapper.texts(told, name).unwrap_or_default().is_empty()
         {
-            let message = format!("`{name}`: machines here have no floppy drive");
-            return Err(mapper.refuse(span, message, "serve the files by `http_directory`"));
+            let message = format!("`{name}`: installer VMs have no floppy drive");
+            return Err(mapper.refuse(span, message, "serve the files with `http_directory`"));
         }
     }
     arguments::check_supported(mapper, told)
@@ -185,7 +188,7 @@ fn contents(
         for (path, content) in files {
             let text = mapper.text_of(content, setting.span, &[])?;
             let Some(path) = normalize_path(path).filter(|path| !path.is_empty()) else {
-                let message = format!("`{path}` in `{name}` is no path of a file below its top");
+                let message = format!("`{path}` in `{name}` is not a file path inside it");
                 let problem = TemplateProblem::expression(setting.span, message);
                 return Err(mapper.problems.push(problem));
             };
@@ -229,8 +232,11 @@ fn small_text(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapRes
     let bytes = mapper.read(path, span)?;
     let text = String::from_utf8(bytes).ok();
     text.filter(|text| text.len() <= TEXT_MAX).ok_or_else(|| {
-        let message = format!("{path} is no text of at most {} KiB", TEXT_MAX >> 10);
-        let hint = "the small disk has texts only; serve larger files by `http_directory`";
+        let message = format!(
+            "{path} is not a text file of at most {} KiB",
+            TEXT_MAX >> 10
+        );
+        let hint = "the CD can hold only text files; serve larger files with `http_directory`";
         mapper.refuse(span, message, hint)
     })
 }
@@ -244,7 +250,7 @@ fn label(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<String
     }
     let span = told.get("cd_label").map_or(told.span, |s| s.span);
     let message = format!("`cd_label` is {label:?}");
-    let hint = format!("the small disk has a label of at most {LABEL_MAX} letters and digits");
+    let hint = format!("the CD's label can have at most {LABEL_MAX} letters and digits");
     Err(mapper.refuse(span, message, hint))
 }
 
@@ -272,7 +278,7 @@ fn answer_file(
         None if mapper.is_open => Ok(None),
         None => {
             let message = format!(
-                "this source types into an installer, and its answers (`{name}`) are not in the repository"
+                "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
             );
             Err(mapper.refuse(told.span, message, FROM))
         }
@@ -298,9 +304,9 @@ fn ensure_layout(
             PartitionLayout::Fits => {}
             PartitionLayout::Changed { text, was } => {
                 let message = format!(
-                    "{path} would put the system on {was}; it gets one ext4, which steps can change"
+                    "{path} would put the system on {was}; using a single ext4 file system instead, which steps can change"
                 );
-                let hint = "nothing is lost if the programs in the image do not count on it";
+                let hint = "this is harmless unless programs in the image depend on that layout";
                 let problem = TemplateProblem::refused(told.span, message)
                     .hint(hint)
                     .warning();
@@ -309,7 +315,7 @@ fn ensure_layout(
             }
             PartitionLayout::Refused(why) => {
                 let message = format!("{path} would put the system on {why}");
-                let hint = "steps change ext4 only; say so in the installer's answers";
+                let hint = "steps can change only ext4; select it in the installer's answers";
                 return Err(mapper.refuse(told.span, message, hint));
             }
         }
@@ -357,7 +363,7 @@ fn length(
         return Ok(Some(TimeSpan::from_millis(milliseconds)));
     }
     let span = told.get(name).map_or(told.span, |setting| setting.span);
-    let message = format!("`{name}` is {text:?}, which is no length of time");
+    let message = format!("`{name}` is {text:?}, which is not a duration");
     Err(mapper.refuse(span, message, "write it as `10s` or `1h`"))
 }
 

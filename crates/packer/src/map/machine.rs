@@ -5,11 +5,11 @@
 pub fn skip_reason(line: &str, on_azure: bool) -> Option<&'static str> {
     let line = line.trim().trim_end_matches(';').trim();
     if is_wait(line) && !on_azure {
-        return Some("cloud-init does not run while the image is made");
+        return Some("cloud-init does not run during a bake");
     }
     if is_reboot(line) {
         return Some(match on_azure {
-            true => "the machine starts again after every step",
+            true => "the machine restarts after every step",
             false => "a reboot would end the commands that follow it",
         });
     }

@@ -183,8 +183,7 @@ impl BuildMapper<'_> {
             other => Ok(other.clone()),
         };
         for name in undeclared.into_inner() {
-            let message =
-                format!("no variable `{name}` is declared, so an empty text stands for it");
+            let message = format!("no variable `{name}` is declared, so an empty string is used");
             let hint = format!("give it a value: `vars: {{ {name}: ... }}`");
             let problem = TemplateProblem::reference(span, message)
                 .hint(hint)
@@ -205,7 +204,7 @@ impl BuildMapper<'_> {
         let value = self.expand_value(value, span, fields)?;
         let HclValue::Later(later) = &value else {
             return value.to_text().ok_or_else(|| {
-                let message = format!("a text is wanted, found {}", value.kind());
+                let message = format!("expected a string, found {}", value.kind());
                 self.problems
                     .push(TemplateProblem::expression(span, message))
             });
@@ -231,7 +230,7 @@ impl BuildMapper<'_> {
             return;
         }
         let hint = if variable.is_sensitive {
-            format!("`vars: {{ {name}: {{ secret: NAME }} }}` takes it from a secret of the team")
+            format!("`vars: {{ {name}: {{ secret: NAME }} }}` takes it from a team secret")
         } else {
             format!("give it one: `vars: {{ {name}: ... }}`, or a default")
         };
@@ -258,25 +257,25 @@ impl BuildMapper<'_> {
             }
             DeferredReference::Secret(_) => {
                 let message = format!(
-                    "the secret `{reference}` would stand in the step, in the ledger and in logs"
+                    "the secret `{reference}` would appear in the step, in the ledger and in logs"
                 );
-                let hint = "give it to the script alone: `environment_vars = [\"NAME=${var.x}\"]`";
+                let hint = "pass it only to the script: `environment_vars = [\"NAME=${var.x}\"]`";
                 Err(self.refuse(span, message, hint.replace("var.x", reference)))
             }
             DeferredReference::Machine(_) => {
                 let message =
                     format!("`{reference}` is known only while Packer's own machine runs");
-                let hint = "no machine runs while an image is made here; take it out, or make the value a variable";
+                let hint = "Packer's machine does not run during a bake; remove it, or make the value a variable";
                 Err(self.refuse(span, message, hint))
             }
             DeferredReference::Outside(_) if self.is_open => Ok(()),
             DeferredReference::Outside(_) => {
-                let message = format!("`{reference}` is a file of one person's machine");
+                let message = format!("`{reference}` is a file on a user's machine");
                 let hint = "put the file into the repository, or make its content a variable";
                 Err(self.refuse(span, message, hint))
             }
             DeferredReference::Plugin(_) => {
-                let message = format!("`{reference}` is answered by a plugin of Packer");
+                let message = format!("`{reference}` is provided by a Packer plugin");
                 let hint = "make the value a variable, and look it up where the run is started";
                 Err(self.refuse(span, message, hint))
             }
@@ -315,7 +314,7 @@ impl BuildMapper<'_> {
                 Ok(Vec::new())
             }
             HclValue::Object(_) => {
-                let message = format!("`{name}` is a list, found an object");
+                let message = format!("`{name}` must be a list, found an object");
                 Err(self
                     .problems
                     .push(TemplateProblem::expression(span, message)))
@@ -356,7 +355,7 @@ impl BuildMapper<'_> {
             return Ok(Some(number));
         }
         let span = told.get(name).map_or(told.span, |setting| setting.span);
-        let message = format!("`{name}` is a whole number, found {text:?}");
+        let message = format!("`{name}` must be a whole number, found {text:?}");
         Err(self
             .problems
             .push(TemplateProblem::expression(span, message)))
@@ -400,7 +399,7 @@ impl BuildMapper<'_> {
                 .ok_or_else(|| "is not in the repository".to_owned())
         });
         found.map_err(|why| {
-            let hint = "files that a step needs are part of the commit, relative to the template or to the top";
+            let hint = "files that a step needs must be committed, with paths relative to the template or the repository root";
             let problem = TemplateProblem::reference(span, format!("`{written}` {why}"));
             self.problems.push(problem.hint(hint))
         })
@@ -486,7 +485,7 @@ impl BuildMapper<'_> {
                 let variable = reference.trim_start_matches("var.");
                 let secret = variable.replace('_', "-").to_lowercase();
                 let message =
-                    format!("the value of `{reference}` is secret and stands in plain text");
+                    format!("the value of `{reference}` is secret but is written in plain text");
                 let hint = format!(
                     "`oast secret set {secret}`, then `vars: {{ {variable}: {{ secret: {secret} }} }}`"
                 );

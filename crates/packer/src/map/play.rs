@@ -79,13 +79,10 @@ const REFUSED: [(&str, &str); 12] = [
     ),
     ("playbook_files", "write a provisioner for each playbook"),
     ("playbook_paths", "put what the playbook needs beside it"),
-    (
-        "groups",
-        "give the variables of the groups by `--extra-vars`",
-    ),
+    ("groups", "pass the group variables with `--extra-vars`"),
     (
         "inventory_groups",
-        "give the variables of the groups by `--extra-vars`",
+        "pass the group variables with `--extra-vars`",
     ),
     ("inventory_file", "the play has one host, the image"),
     (
@@ -189,7 +186,7 @@ pub(super) fn map(
             if is_usual {
                 continue;
             }
-            let message = format!("`{name}` is not done here");
+            let message = format!("`{name}` is not supported");
             wrong = Some(mapper.refuse(span, message, hint));
         }
     }
@@ -202,7 +199,7 @@ pub(super) fn map(
     let written = mapper.text_of(&playbook.value, playbook.span, &[])?;
     let (path, kind) = mapper.path(&written, playbook.span)?;
     if kind == FileKind::Folder {
-        let message = format!("`{written}` is a folder, not a playbook");
+        let message = format!("`{written}` is a directory, not a playbook");
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(playbook.span, message)));
@@ -214,7 +211,7 @@ pub(super) fn map(
         let config = item.strip_prefix("ANSIBLE_CONFIG=").unwrap_or_default();
         let is_quiet = QUIET.iter().any(|quiet| item.starts_with(quiet));
         if !is_quiet && !is_beside(mapper, told, config, "ansible.cfg") {
-            let message = format!("the variable `{item}` for Ansible is not done here");
+            let message = format!("the Ansible variable `{item}` is not supported");
             let hint = "write it into `ansible.cfg` beside the playbook";
             wrong = Some(mapper.refuse(told.span, message, hint));
         }
@@ -247,7 +244,7 @@ pub(super) fn map(
         let (file, _) = mapper.path(&file, span)?;
         let inside = file.strip_prefix(play.folder());
         if play.folder() != "." && !inside.is_some_and(|rest| rest.starts_with('/')) {
-            let message = format!("`{file}` is not in the folder of the playbook");
+            let message = format!("`{file}` is not in the directory of the playbook");
             let hint = "put it beside the playbook, or name a `playbook_dir` that has both";
             wrong = Some(mapper.refuse(span, message, hint));
         }
@@ -397,7 +394,7 @@ fn load(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapResult<Op
     if text.starts_with("$ANSIBLE_VAULT") {
         let message =
             format!("{path} is encrypted by ansible-vault, and its password is not available");
-        let hint = "make what is secret in it a secret of the team: `oast secret set NAME`";
+        let hint = "store its secret values as team secrets: `oast secret set NAME`";
         return Err(mapper.refuse(span, message, hint));
     }
     // In JSON a tab is whitespace and never part of a string.
@@ -433,7 +430,7 @@ fn check_hosts(
         }
         let document = load(mapper, &path, span)?;
         let Some(YamlValue::List(plays)) = document.map(|document| document.value) else {
-            let message = format!("{path} is no playbook: it has no list of plays");
+            let message = format!("{path} is not a playbook: it has no list of plays");
             let hint = "a play begins with `- hosts: all`";
             return Err(mapper.refuse(span, message, hint));
         };
@@ -479,7 +476,7 @@ fn check_hosts(
                 return Err(mapper.refuse(
                     span,
                     message,
-                    "write `hosts: all`, which is right for Packer, too",
+                    "write `hosts: all`, which also works in Packer",
                 ));
             }
         }
@@ -554,8 +551,8 @@ fn arguments(
             }
             verbose if verbose.starts_with("-v") || verbose == "--verbose" => {}
             other => {
-                let message = format!("the argument `{other}` for Ansible is not done here");
-                let hint = "`--extra-vars`, `--tags` and `--skip-tags` are";
+                let message = format!("the Ansible argument `{other}` is not supported");
+                let hint = "`--extra-vars`, `--tags` and `--skip-tags` are supported";
                 return Err(mapper.refuse(span, message, hint));
             }
         }
@@ -644,7 +641,7 @@ fn pairs(text: &str) -> Result<Vec<(String, String)>, String> {
         let is_name = |name: &str| !name.is_empty() && !name.contains(['\'', '"']);
         let split = word.split_once('=').filter(|(name, _)| is_name(name));
         let (name, value) =
-            split.ok_or_else(|| format!("has {word:?}, which is no `name=value`"))?;
+            split.ok_or_else(|| format!("has {word:?}, which is not in the form `name=value`"))?;
         let unquoted = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
         let value = ['"', '\''].into_iter().find_map(unquoted).unwrap_or(value);
         let value = value.replace("\\\"", "\"").replace("\\'", "'");

@@ -8,8 +8,8 @@ use crate::problem::{ErrorReported, TemplateProblem};
 use crate::settings::BlockSettings;
 
 /// The hint for features that have no equivalent here.
-pub(super) const FALLBACK: &str = "let your own Packer make it: \
-    `from: { packer: { image: IMAGE-WITH-PACKER, channel: stable, template: TEMPLATE } }`";
+pub(super) const FALLBACK: &str = "build it with your own Packer: `from: { packer: { image: \
+    IMAGE-WITH-PACKER, channel: stable, template: TEMPLATE } }`";
 
 /// The provisioners that Oast translates.
 const PROVISIONERS: [&str; 9] = [
@@ -53,23 +53,23 @@ pub(super) fn refuse_provisioner(
         "shell-local" => {
             let message = "`shell-local` runs on the machine where Packer runs, and steps never run on a worker itself";
             let hint =
-                "do it before the run (`oast run` takes your files), or in a `shell` provisioner";
+                "do it before the run (`oast run` uploads your files), or in a `shell` provisioner";
             mapper.refuse(told.span, message, hint)
         }
         "powershell" | "windows-shell" | "windows-restart" | "windows-update" => {
-            let message = format!("`{label}` needs a machine that runs Windows");
+            let message = format!("`{label}` needs a Windows VM");
             mapper.refuse(told.span, message, FALLBACK)
         }
         "remote-exec" | "local-exec" => {
-            let message = format!("`{label}` is a provisioner of Terraform, not of Packer");
-            mapper.refuse(told.span, message, "Packer's is called `shell`")
+            let message = format!("`{label}` is a Terraform provisioner, not a Packer provisioner");
+            mapper.refuse(told.span, message, "Packer's equivalent is called `shell`")
         }
         "" => ErrorReported,
         _ => {
             if let Some(reported) = misspelled(mapper, told, &PROVISIONERS) {
                 return reported;
             }
-            let message = format!("the provisioner `{label}` is a plugin that is not done here");
+            let message = format!("the provisioner `{label}` is a plugin that is not supported");
             mapper.refuse(told.span, message, FALLBACK)
         }
     }
@@ -90,24 +90,24 @@ pub(super) fn map(
         "compress" => "disks are stored compressed; `oast image export` writes one out",
         "shell-local" | "artifice" | "vagrant" | "vagrant-cloud" | "vagrant-registry" => {
             let message = format!(
-                "`{label}` works with files that Packer leaves on its machine, and is not done: the image is the same without it"
+                "`{label}` works with files that Packer leaves on its machine, and is skipped: the image is the same without it"
             );
-            let hint = "`oast image export` has the disk for other tools";
+            let hint = "`oast image export` writes the disk for other tools";
             let problem = TemplateProblem::refused(told.span, message)
                 .hint(hint)
                 .warning();
             mapper.problems.push(problem);
             told.ignore_all();
-            "`oast image export` has the disk for whatever is done with it"
+            "`oast image export` writes the disk for further processing"
         }
         "" => return Err(ErrorReported),
         _ => {
             if let Some(reported) = misspelled(mapper, told, &PROCESSORS) {
                 return Err(reported);
             }
-            let message = format!("the post-processor `{label}` is a plugin that is not done here");
+            let message = format!("the post-processor `{label}` is a plugin that is not supported");
             let hint = format!(
-                "leave it out: `except: [{label}]`; `oast image export` has the disk for other tools"
+                "exclude it: `except: [{label}]`; `oast image export` writes the disk for other tools"
             );
             return Err(mapper.refuse(told.span, message, hint));
         }

@@ -193,14 +193,15 @@ pub(super) fn map(
         .iter()
         .any(|word| words.contains(word))
     {
-        let message = "the ISO image in `qemuargs` is not read: what it tells the machine at its first boot is not in the image";
+        let message =
+            "the ISO image in `qemuargs` is not read: its first-boot settings are not in the image";
         warn(mapper, span, message);
     }
     if let Some(typed) = told.get("boot_command").cloned()
         && types_text(&typed.value)
     {
         let message =
-            "what `boot_command` types into the machine is not in the image: none boots here";
+            "the keystrokes of `boot_command` do not affect the image, because no VM boots";
         warn(mapper, typed.span, message);
     }
     let Some(seed) = seed else {
@@ -222,7 +223,7 @@ pub(super) fn map(
             return Ok(Some(seed.part(KIND, fate)));
         }
         cloud::UserDataKind::Other(what) => {
-            let message = format!("this user-data is {what}, which is not done here");
+            let message = format!("this user-data is {what}, which is not supported");
             let span = mapper.span_in(&seed.name, &seed.text, begins);
             let hint = "write one `#cloud-config`, or do the same in `shell` provisioners";
             mapper.refuse(span, message, hint);
@@ -236,7 +237,7 @@ pub(super) fn map(
         return Ok(None);
     };
     if cloud::kind(&seed.text) == cloud::UserDataKind::Unmarked {
-        let message = "this does not begin with `#cloud-config`, so cloud-init would ignore it; it is read here all the same";
+        let message = "this does not begin with `#cloud-config`, so cloud-init would ignore it; Oast reads it anyway";
         let span = mapper.span_in(&seed.name, &seed.text, begins);
         let problem =
             TemplateProblem::refused(span, message).hint("write `#cloud-config` as its first line");
@@ -316,7 +317,7 @@ fn script(
     }
     if text.len() > COMMAND_BYTES_MAX {
         let message = format!(
-            "{} is a script of {} bytes, and at most {COMMAND_BYTES_MAX} are taken here",
+            "{} is a script of {} bytes, but the limit is {COMMAND_BYTES_MAX}",
             seed.name,
             text.len()
         );
@@ -337,7 +338,7 @@ fn script(
 }
 
 fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, message: &str) {
-    let hint = "nothing is lost if it only says who may log in";
+    let hint = "this is harmless if it only configures logins";
     let problem = TemplateProblem::refused(span, message).hint(hint).warning();
     mapper.problems.push(problem);
 }

@@ -109,7 +109,7 @@ pub(super) fn map(
             };
             ends_idle = idle.is_some() || (ends_idle && line.trim().is_empty());
             match idle {
-                Some(why) => notes.push(format!("`{}` is left out: {why}", short(line))),
+                Some(why) => notes.push(format!("`{}` is skipped: {why}", short(line))),
                 None => lines.push(line),
             }
             // The line may have been the only one of a block, which must not be empty.
@@ -149,7 +149,7 @@ pub(super) fn map(
         let written = mapper.text_of(&script.value, script.span, &[])?;
         let (path, kind) = mapper.path(&written, script.span)?;
         if kind == FileKind::Folder {
-            let message = format!("`{written}` is a folder, not a script");
+            let message = format!("`{written}` is a directory, not a script");
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(script.span, message)));
@@ -268,9 +268,8 @@ pub(super) fn refuse_endless_wait(
     told: &BlockSettings,
     who: &str,
 ) -> crate::problem::ErrorReported {
-    let message = format!("{who} for cloud-init, which does not run while the image is made");
-    let hint =
-        "take the wait out, or put it in an `inline` line of its own, which is left out here";
+    let message = format!("{who} for cloud-init, which does not run during a bake");
+    let hint = "remove the wait, or put it in an `inline` line of its own, which is skipped";
     mapper.refuse(told.span, message, hint)
 }
 
@@ -346,7 +345,7 @@ pub(super) fn base_run_step(
         match code_text.parse() {
             Ok(code) => run.exit_codes.push(code),
             Err(_) => {
-                let message = format!("an exit code is a whole number, found {code_text:?}");
+                let message = format!("an exit code must be a whole number, found {code_text:?}");
                 return Err(mapper
                     .problems
                     .push(TemplateProblem::expression(code.span, message)));
@@ -366,7 +365,7 @@ fn environment(
     let mut pairs = Vec::new();
     for item in mapper.list(told, "environment_vars")? {
         let Some((name, value)) = pair(&item.value) else {
-            let message = "a variable is written `NAME=value`";
+            let message = "write a variable as `NAME=value`";
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(item.span, message)));

@@ -171,7 +171,7 @@ fn is_for_windows(provisioner: &HclBlock) -> bool {
 }
 
 /// The hint on how to choose another base in the pipeline file.
-pub(super) const FROM: &str = "say what the steps begin with: `from: debian-12` beside `packer:`";
+pub(super) const FROM: &str = "set the base: `from: debian-12` next to `packer:`";
 
 fn refuse_source(
     mapper: &mut BuildMapper<'_>,
@@ -179,8 +179,8 @@ fn refuse_source(
     kind: &str,
 ) -> crate::problem::ErrorReported {
     let message = match kind {
-        "null" => "a `null` source makes no machine: its steps run on an existing one".to_owned(),
-        "file" => "a `file` source makes a file, not an image".to_owned(),
+        "null" => "a `null` source creates no machine: its steps run on an existing one".to_owned(),
+        "file" => "a `file` source creates a file, not an image".to_owned(),
         other => format!("images of the source `{other}` are not available here"),
     };
     let hint = match nearest(kind, ["azure-arm", "azure-chroot", "qemu"]) {
@@ -327,15 +327,15 @@ fn azure(
     ] {
         if let Some(span) = told.get(name).map(|setting| setting.span) {
             let message =
-                format!("`{name}` is done when a machine starts, and none is started here");
+                format!("`{name}` takes effect when a VM boots, but this bake boots none");
             return Err(mapper.refuse(span, message, "do the same in a `shell` provisioner"));
         }
     }
     if let Some(span) = told.get("disk_additional_size").map(|setting| setting.span) {
         return Err(mapper.refuse(
             span,
-            "an image has one disk here",
-            "give data disks to the scale set",
+            "an image can have only one disk",
+            "attach data disks to the scale set",
         ));
     }
     let mut names = Vec::new();
@@ -359,7 +359,7 @@ fn azure(
             .next()
             .map(|_| "shared_image_gallery")
     }) {
-        Some(name) => format!("`{name}` does not say which image of yours it is"),
+        Some(name) => format!("`{name}` does not identify one of your images"),
         None => {
             "`image_publisher`, `image_offer` and `image_sku` do not all have a value".to_owned()
         }
@@ -373,7 +373,7 @@ fn chroot(
     wants_vm: bool,
 ) -> MapResult<BaseImage> {
     if mapper.is_true(told, "from_scratch") {
-        let message = "`from_scratch` begins with an empty disk, on which the template's own commands make a system";
+        let message = "`from_scratch` starts from an empty disk, on which the template's own commands install a system";
         return Err(mapper.refuse(told.span, message, FROM));
     }
     // Mount privileges are irrelevant here.
@@ -381,17 +381,17 @@ fn chroot(
     let wrapper =
         wrapper.filter(|wrapper| !only_sudo(&wrapper.value.to_text().unwrap_or_default()));
     if let Some(wrapper) = wrapper {
-        let message = "`command_wrapper` is done on the worker's own system";
-        let hint = "leave it out: the engine mounts the image itself";
+        let message = "`command_wrapper` would run on the worker's own system";
+        let hint = "remove it: the engine mounts the image itself";
         return Err(mapper.refuse(wrapper.span, message, hint));
     }
     for name in ["pre_mount_commands", "post_mount_commands"] {
         if let Some(span) = told.get(name).map(|setting| setting.span) {
-            let message = format!("`{name}` is done to the worker's own system");
+            let message = format!("`{name}` would change the worker's own system");
             return Err(mapper.refuse(
                 span,
                 message,
-                "leave it out: the engine mounts the image itself",
+                "remove it: the engine mounts the image itself",
             ));
         }
     }
@@ -409,7 +409,8 @@ fn chroot(
             image: AzureImageId::Id(source),
         }));
     }
-    let message = format!("`source` is {source:?}, which is neither an image nor a disk of Azure");
+    let message =
+        format!("`source` is {source:?}, which is neither an Azure image nor an Azure disk");
     Err(mapper.refuse(told.span, message, FROM))
 }
 
@@ -465,7 +466,7 @@ fn qemu(
     }
     if !url.starts_with("https://") && !url.starts_with("http://") && !url.contains("${") {
         let message = format!("`iso_url` is {url:?}, which is not an HTTP(S) URL");
-        return Err(mapper.refuse(span, message, "use an address that begins with https://"));
+        return Err(mapper.refuse(span, message, "use a URL that begins with https://"));
     }
     let checksum = mapper.text(told, "iso_checksum")?.unwrap_or_default();
     if let Some((distribution, release)) = fresh
@@ -493,7 +494,7 @@ pub(super) fn local(
     match found.as_ref().ok().and_then(kind) {
         Some(FileKind::File) => Ok(FilePlace::Path(found.unwrap_or_default())),
         Some(FileKind::Folder) => {
-            let message = format!("`{written}` is a folder, not a disk");
+            let message = format!("`{written}` is a directory, not a disk");
             Err(mapper.refuse(span, message, "name the disk's file"))
         }
         None if mapper.is_open => {
@@ -507,7 +508,7 @@ pub(super) fn local(
             let message =
                 format!("`{written}` is not in the repository, and workers do not have it");
             let hint = format!(
-                "say beside `template` where they get it: {}",
+                "add a download URL next to `template`: {}",
                 download(written)
             );
             let problem = TemplateProblem::reference(span, message).hint(hint);
@@ -553,7 +554,7 @@ pub(super) fn checksum_of(
         let text = mapper.read(&path, span)?;
         let found = Checksum::in_list(&String::from_utf8_lossy(&text), url);
         return found.ok_or_else(|| {
-            let message = format!("{path} has no checksum of {url}");
+            let message = format!("{path} has no checksum for {url}");
             let hint = "`curl -L URL | sha256sum` prints one";
             mapper.refuse(span, message, hint)
         });
@@ -567,7 +568,7 @@ pub(super) fn checksum_of(
     Checksum::of(digits.trim()).ok_or_else(|| {
         let message = format!("`iso_checksum` is {written:?}; a remote disk needs one here");
         let hint = format!(
-            "`curl -L URL | sha256sum` prints it; say it beside `template`: {}",
+            "`curl -L URL | sha256sum` prints it; add it next to `template`: {}",
             download(url)
         );
         mapper.refuse(span, message, hint)

@@ -154,10 +154,10 @@ fn files_of_user_data_have_the_bytes_that_they_stand_for() {
     assert!(packed.contains("| base64 -d | gzip -d > '/a'"), "{packed}");
     let wrong =
         told("#cloud-config\nwrite_files:\n  - { path: /a, encoding: b64, content: \"?\" }\n");
-    assert!(said(&wrong)[0].contains("is no text in its encoding"));
+    assert!(said(&wrong)[0].contains("does not decode to text"));
     let decimal = told("#cloud-config\nwrite_files:\n  - { path: /a, permissions: 644 }\n");
     assert!(
-        said(&decimal)[0].contains("the mode 1204"),
+        said(&decimal)[0].contains("is mode 1204"),
         "{:?}",
         said(&decimal)
     );

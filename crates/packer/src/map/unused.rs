@@ -20,7 +20,7 @@ const LASTING: [(&str, &str, &str); 7] = [
     (
         "ami_block_device_mappings disk_additional_luns disk_additional_size disk_attachment launch_block_device_mappings",
         "the image has only its system disk",
-        "give data disks to the scale set",
+        "attach data disks to the scale set",
     ),
     (
         "azure_tag azure_tags disk_encryption_set_id encryption_at_host license_type plan_info secure_boot_enabled security_encryption_type security_type vtpm_enabled",
@@ -34,7 +34,7 @@ const LASTING: [(&str, &str, &str); 7] = [
     ),
     (
         "chroot_mounts copy_files post_mount_commands pre_mount_commands pre_unmount_commands",
-        "nothing runs on the worker or is taken from it",
+        "nothing runs on the worker or is copied from it",
         BY_PROVISIONER,
     ),
     (

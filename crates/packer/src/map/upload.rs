@@ -33,7 +33,8 @@ pub(super) fn map(
         .text(told, "direction")?
         .is_some_and(|direction| direction != "upload")
     {
-        let note = "it takes files out of the machine; `oast image export` has those of the image";
+        let note =
+            "it downloads files from the machine; use `oast image export` to get the image's files";
         notes.push(note.to_owned());
         return Ok(Vec::new());
     }
@@ -41,7 +42,7 @@ pub(super) fn map(
     let is_on_d = to.to_lowercase().starts_with("d:") && is_temporary(&to);
     if mapper.on_azure && mapper.os == OsFamily::Windows && is_on_d {
         let note = format!(
-            "a machine's D: is empty when it starts: scripts that name D: find this there, and a copy stays in {KEPT}"
+            "a VM's D: drive is empty at boot: scripts that refer to D: find this file there, and a copy stays in {KEPT}"
         );
         notes.push(note);
         mapper.laid_out.push(to.to_lowercase().replace('\\', "/"));
@@ -49,9 +50,9 @@ pub(super) fn map(
     }
     if mapper.on_azure && is_temporary(&to) {
         let message = format!(
-            "`{to}` is on the machine's temporary disk, which is empty when a later step starts in another machine"
+            "`{to}` is on the VM's temporary disk, which is empty when a later step starts on another VM"
         );
-        let hint = "use a folder of the system's own disk";
+        let hint = "use a directory on the OS disk";
         return Err(mapper.refuse(told.span, message, hint));
     }
     if let Some(content) = mapper.text(told, "content")?
@@ -195,11 +196,11 @@ fn target(mapper: &mut BuildMapper<'_>, told: &BlockSettings, to: &str) -> MapRe
         return Ok(to.to_owned());
     }
     if to.contains('\\') || to.get(1..2) == Some(":") {
-        let message = format!("`{to}` is a path of Windows");
+        let message = format!("`{to}` is a Windows path");
         return Err(mapper.refuse(
             told.span,
             message,
-            "say that it is one: `os_type = \"Windows\"` in the source",
+            "set `os_type = \"Windows\"` in the source",
         ));
     }
     let home = match mapper.has_logins {

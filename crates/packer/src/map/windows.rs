@@ -20,7 +20,7 @@ const UPDATES: &str = "BrowseOnly=0 and IsInstalled=0";
 const ROUNDS: u32 = 3;
 
 /// Why Sysprep is left out.
-const SYSPREP: &str = "Sysprep is left out: the farm runs it when all steps are done";
+const SYSPREP: &str = "Sysprep is skipped: the farm runs it when all steps are done";
 
 /// Known settings, including those for a script's user and upload. Azure's agent runs scripts as
 /// the system user.
@@ -80,10 +80,10 @@ pub(super) fn scripts(
         }
         Err(line) => {
             let message = format!(
-                "`{}` goes with Sysprep, which the farm runs itself when all steps are done",
+                "`{}` is combined with Sysprep, which the farm runs itself when all steps are done",
                 shell::short(line)
             );
-            let hint = "do it before, in a provisioner without Sysprep";
+            let hint = "do it earlier, in a provisioner without Sysprep";
             return Err(mapper.refuse(told.span, message, hint));
         }
     };
@@ -107,7 +107,7 @@ pub(super) fn scripts(
         let written = mapper.text_of(&file.value, file.span, &[])?;
         let (path, kind) = mapper.path(&written, file.span)?;
         if kind == FileKind::Folder {
-            let message = format!("`{written}` is a folder, not a script");
+            let message = format!("`{written}` is a directory, not a script");
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(file.span, message)));
@@ -116,8 +116,8 @@ pub(super) fn scripts(
         let text = String::from_utf8_lossy(&text);
         if names_temporary(mapper, &text) {
             let message =
-                format!("{path} looks for a file on D:, which is empty when its machine starts");
-            let hint = "upload them to a folder of C:, or say the script's lines in `inline`";
+                format!("{path} looks for a file on D:, which is empty when its VM starts");
+            let hint = "upload them to a directory on C:, or put the script's lines in `inline`";
             return Err(mapper.refuse(file.span, message, hint));
         }
         let mut run = common.clone();
@@ -153,8 +153,8 @@ fn names_temporary(mapper: &BuildMapper<'_>, script: &str) -> bool {
 
 fn refuse_sysprep(mapper: &mut BuildMapper<'_>, script: &str, span: HclSpan) -> ErrorReported {
     let message =
-        format!("{script} runs Sysprep, after which the machine would start again as a new one");
-    let hint = "take Sysprep out of it: the farm runs it when all steps are done";
+        format!("{script} runs Sysprep, after which the VM would restart as a new machine");
+    let hint = "remove Sysprep from it: the farm runs it when all steps are done";
     mapper.refuse(span, message, hint)
 }
 

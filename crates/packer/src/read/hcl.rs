@@ -33,9 +33,9 @@ pub(super) fn read(
 ) {
     let body = HclParser::new(text, file, problems).file();
     for attribute in &body.attributes {
-        let message = format!("`{}` stands in no block", attribute.name);
+        let message = format!("`{}` is outside any block", attribute.name);
         let hint = format!(
-            "a value with a name: `locals {{ {} = ... }}`",
+            "to name a value, write `locals {{ {} = ... }}`",
             attribute.name
         );
         problems.push(TemplateProblem::syntax(attribute.span, message).hint(hint));
@@ -114,7 +114,8 @@ pub(super) fn read(
                     "data" | "source" => "its type and its name in quotes",
                     _ => "no name",
                 };
-                let message = format!("`{known}` has {wanted} behind it, found {count} texts");
+                let message =
+                    format!("`{known}` must be followed by {wanted}, found {count} labels");
                 problems.push(TemplateProblem::syntax(block.span, message));
             }
             (other, _) => {
@@ -122,7 +123,7 @@ pub(super) fn read(
                     TemplateProblem::syntax(block.span, format!("unknown block `{other}`"));
                 problem = match (nearest(other, BLOCKS), other) {
                     (_, "provisioner" | "post-processor") => {
-                        problem.hint("it belongs into `build { ... }`")
+                        problem.hint("it belongs in `build { ... }`")
                     }
                     (Some(near), _) => problem.hint(format!("did you mean `{near}`?")),
                     _ => problem,
@@ -329,7 +330,8 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                             item: None,
                         }),
                         None => {
-                            let message = "a source is a plain text such as \"source.qemu.web\"";
+                            let message =
+                                "a source must be a literal string such as \"source.qemu.web\"";
                             problems.push(TemplateProblem::syntax(item.span, message));
                         }
                     }

@@ -37,10 +37,9 @@ impl HclParser<'_> {
     ) -> Result<HclExpr, ErrorReported> {
         let made = HclExpr::new(kind, self.span(start));
         if made.is_too_high() {
-            return Err(self.syntax_error(
-                start,
-                "this expression is too long; take it apart by `locals`",
-            ));
+            return Err(
+                self.syntax_error(start, "this expression is too long; split it with `locals`")
+            );
         }
         Ok(made)
     }
@@ -262,10 +261,10 @@ impl HclParser<'_> {
         let Some(name) = self.identifier() else {
             if self.peek() == Some(b'\'') {
                 self.at += 1;
-                let hint = "texts stand in double quotes";
+                let hint = "put strings in double quotes";
                 return Err(self.syntax_error_with_hint(
                     start,
-                    "a text cannot begin with `'`",
+                    "a string cannot begin with `'`",
                     Some(hint),
                 ));
             }

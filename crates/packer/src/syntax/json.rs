@@ -74,7 +74,7 @@ pub fn parse(text: &str, file: u16) -> Result<JsonNode, Box<TemplateProblem>> {
     let value = reader.value()?;
     reader.skip_whitespace();
     if reader.at < text.len() {
-        return reader.syntax_error("the file has something behind its end");
+        return reader.syntax_error("unexpected content after the end of the JSON value");
     }
     Ok(value)
 }
@@ -227,7 +227,7 @@ impl JsonReader<'_> {
                     self.at += 1;
                     text.push(self.escape()?);
                 }
-                _ => return self.syntax_error("this text is not closed: `\"` is missing"),
+                _ => return self.syntax_error("this string is not closed: `\"` is missing"),
             }
         }
     }
@@ -254,7 +254,7 @@ impl JsonReader<'_> {
                 let both = 0x10000 + ((first - 0xd800) << 10) + (second & 0x3ff);
                 return Ok(char::from_u32(both).unwrap_or(char::REPLACEMENT_CHARACTER));
             }
-            _ => return self.syntax_error("this escape is not known to JSON"),
+            _ => return self.syntax_error("this escape sequence is not valid JSON"),
         };
         self.at += 1;
         Ok(plain)

@@ -246,7 +246,7 @@ impl<'a> HclParser<'a> {
                 self.at += 1;
                 return Err(self.syntax_error(start, "this `}` closes nothing"));
             }
-            return Err(self.unexpected("a name of an argument or a block"));
+            return Err(self.unexpected("an argument or block name"));
         };
         let span = self.span(start);
         self.skip_whitespace();
@@ -304,8 +304,8 @@ impl<'a> HclParser<'a> {
             Some(b',') => {
                 let start = self.at;
                 self.at += 1;
-                let hint = "arguments of a block stand on a line each, without commas";
-                Err(self.syntax_error_with_hint(start, "a comma cannot stand here", Some(hint)))
+                let hint = "put each argument of a block on its own line, without commas";
+                Err(self.syntax_error_with_hint(start, "a comma is not allowed here", Some(hint)))
             }
             Some(_) => Err(self.unexpected("the end of the line after this value")),
         }

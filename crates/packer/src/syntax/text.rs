@@ -36,7 +36,7 @@ pub(super) fn label(parser: &mut HclParser<'_>) -> Result<String, ErrorReported>
     match parts.as_slice() {
         [] => Ok(String::new()),
         [StringPart::Text(text)] => Ok(text.clone()),
-        _ => Err(parser.syntax_error(start, "a label is a plain text, without `${...}`")),
+        _ => Err(parser.syntax_error(start, "a label must be a literal string, without `${...}`")),
     }
 }
 
@@ -60,12 +60,14 @@ pub(super) fn heredoc(parser: &mut HclParser<'_>) -> Result<Vec<StringPart>, Err
     parser.at += 2;
     let flush = parser.take("-");
     let Some(marker) = parser.identifier() else {
-        return Err(parser.syntax_error(start, "a word follows `<<`, such as `<<EOT`"));
+        return Err(
+            parser.syntax_error(start, "`<<` must be followed by a marker, such as `<<EOT`")
+        );
     };
     while parser.take(" ") || parser.take("\t") {}
     let line_ends = parser.take("\n") || parser.take("\r\n");
     if !line_ends {
-        return Err(parser.syntax_error(start, "nothing else can stand on the line of `<<`"));
+        return Err(parser.syntax_error(start, "nothing can follow the heredoc marker on its line"));
     }
     let mut pieces = parser.within(false, |parser| pieces(parser, DirectiveEnd::Marker(marker)))?;
     // Stop after the marker; the newline belongs to the enclosing construct.
@@ -102,9 +104,9 @@ fn pieces(
             flush_text(&mut pieces, &mut text, &mut trim);
             let what = match end {
                 DirectiveEnd::File => return Ok(pieces),
-                DirectiveEnd::Quote => "this text is not closed: `\"` is missing".to_owned(),
+                DirectiveEnd::Quote => "this string is not closed: `\"` is missing".to_owned(),
                 DirectiveEnd::Marker(marker) => {
-                    format!("this text is not closed: a line with `{marker}` alone is missing")
+                    format!("this heredoc is not closed: a line with `{marker}` alone is missing")
                 }
             };
             parser.at = (start + 1).min(parser.text.len());
@@ -122,7 +124,7 @@ fn pieces(
             }
             '\n' if end == DirectiveEnd::Quote => {
                 let hint = "write `\\n`, or use a heredoc: `<<EOT`";
-                let message = "a quoted text cannot go on in the next line";
+                let message = "a quoted string cannot span lines";
                 return Err(parser.syntax_error_with_hint(start, message, Some(hint)));
             }
             '\\' if end == DirectiveEnd::Quote => escape(parser, &mut text)?,
@@ -151,8 +153,8 @@ fn pieces(
                     trim = parser.take("~");
                     parser.skip_whitespace();
                     if !parser.take("}") {
-                        let hint = "`$${` is a `${` that is meant for another program";
-                        let message = "`}` is missing behind this value";
+                        let hint = "write `$${` for a literal `${`";
+                        let message = "`}` is missing after this value";
                         return Err(parser.syntax_error_with_hint(open, message, Some(hint)));
                     }
                     pieces.push(piece);
@@ -224,8 +226,8 @@ fn parse_sequence(
         }
         Some("endfor") => TextPiece::EndFor(open),
         _ => {
-            let hint = "`%%{` is a `%{` that is meant for another program";
-            let message = "`%{` is followed by if, else, endif, for or endfor";
+            let hint = "write `%%{` for a literal `%{`";
+            let message = "`%{` must be followed by if, else, endif, for or endfor";
             return Err(parser.syntax_error_with_hint(open, message, Some(hint)));
         }
     };
@@ -260,8 +262,8 @@ fn escape(parser: &mut HclParser<'_>, text: &mut String) -> Result<(), ErrorRepo
             code
         }
         _ => {
-            let hint = "a backslash is written `\\\\`";
-            let message = "this escape is not known";
+            let hint = "write a backslash as `\\\\`";
+            let message = "unknown escape sequence";
             return Err(parser.syntax_error_with_hint(start, message, Some(hint)));
         }
     };
@@ -315,7 +317,7 @@ fn nest_directives(
         if stack.len() > usize::from(NESTING_MAX)
             && let TextPiece::If(_, at) | TextPiece::For(.., at) = &piece
         {
-            return Err(parser.syntax_error(*at, "too many `if` and `for` stand within each other"));
+            return Err(parser.syntax_error(*at, "`if` and `for` are nested too deeply"));
         }
         match piece {
             TextPiece::Text(text) => match parts.last_mut() {
@@ -337,7 +339,7 @@ fn nest_directives(
                 Some((OpenDirective::If(_, then @ None, _), _)) => {
                     *then = Some(std::mem::take(&mut parts))
                 }
-                _ => return Err(parser.syntax_error(at, "this `else` belongs to no `if`")),
+                _ => return Err(parser.syntax_error(at, "this `else` has no matching `if`")),
             },
             TextPiece::EndIf(at) => match stack.pop() {
                 Some((OpenDirective::If(condition, then, _), before)) => {
@@ -348,14 +350,14 @@ fn nest_directives(
                     };
                     parts.push(StringPart::If(condition, then, otherwise));
                 }
-                _ => return Err(parser.syntax_error(at, "this `endif` belongs to no `if`")),
+                _ => return Err(parser.syntax_error(at, "this `endif` has no matching `if`")),
             },
             TextPiece::EndFor(at) => match stack.pop() {
                 Some((OpenDirective::For(key, value, items, _), before)) => {
                     let each = std::mem::replace(&mut parts, before);
                     parts.push(StringPart::For(key, value, items, each));
                 }
-                _ => return Err(parser.syntax_error(at, "this `endfor` belongs to no `for`")),
+                _ => return Err(parser.syntax_error(at, "this `endfor` has no matching `for`")),
             },
         }
     }

@@ -32,8 +32,8 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
     let Some(YamlValue::Map(entries)) = told.map(|told| &told.value) else {
         match told {
             Some(told) => {
-                let message = format!("`autoinstall` is a map, found {}", told.kind());
-                answers.error_at(told, message, "indent what belongs to it");
+                let message = format!("`autoinstall` must be a map, found {}", told.kind());
+                answers.error_at(told, message, "indent its contents");
             }
             None => answers.refuse("it has no `autoinstall`, so the installer prompts for input"),
         }
@@ -61,7 +61,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
                 ignored.push(key.text.clone());
                 let layout = node.get("layout");
                 if layout.is_some_and(|layout| layout.get("password").is_some()) {
-                    answers.refuse_at(node, "the disk is to be encrypted (`storage`)");
+                    answers.refuse_at(node, "the disk would be encrypted (`storage`)");
                 }
             }
             "source" => {
@@ -70,7 +70,8 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
                     .and_then(YamlNode::scalar)
                     .unwrap_or_default();
                 if id.contains("desktop") {
-                    let message = format!("`source` is `{id}`, and the system here is a server's");
+                    let message =
+                        format!("`source` is `{id}`, but the base is a server installation");
                     answers.refuse_at(node, message);
                 }
             }
@@ -78,7 +79,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
                 ignored.push(key.text.clone());
                 for name in ["sources", "preferences", "conf", "debconf_selections"] {
                     if let Some(node) = node.get(name) {
-                        answers.refuse_at(node, format!("`apt.{name}` is not done here"));
+                        answers.refuse_at(node, format!("`apt.{name}` is not supported"));
                     }
                 }
             }
@@ -98,7 +99,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
             name if !keys::AUTOINSTALL.has(name) => {
                 answers.reject_unknown(keys::AUTOINSTALL, name, key.place)
             }
-            name => answers.refuse_at(node, format!("`{name}` is not done here")),
+            name => answers.refuse_at(node, format!("`{name}` is not supported")),
         }
     }
     if let Some(person) = answers.people.first_mut() {
@@ -112,7 +113,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
     if let Some(YamlValue::Map(all)) = document.map(|document| &document.value) {
         let names = all.iter().map(|(key, _)| key.text.clone());
         let others: Vec<String> = names.filter(|name| name != "autoinstall").collect();
-        answers.note_ignored("they stand outside `autoinstall`", &others);
+        answers.note_ignored("they are outside `autoinstall`", &others);
     }
     if let Some(first) = told.and_then(|told| told.get("user-data")) {
         cloud::read(first, &mut answers);

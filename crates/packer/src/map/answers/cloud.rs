@@ -16,16 +16,13 @@ use crate::map::python::{self, ScalarKind};
 /// Unsupported kinds of user data by their prefixes, longest first.
 const OTHERS: [(&str, &str); 8] = [
     ("#cloud-config-archive", "an archive of several files"),
-    ("#cloud-config-jsonp", "a change of other user-data"),
+    ("#cloud-config-jsonp", "a patch to other user-data"),
     ("#cloud-boothook", "a script for every boot"),
     ("#part-handler", "a program that extends cloud-init"),
-    ("#include-once", "a list of addresses to fetch"),
-    ("#upstart-job", "a job of an init system"),
-    ("#include", "a list of addresses to fetch"),
-    (
-        "## template:",
-        "a template that is filled in by the machine",
-    ),
+    ("#include-once", "a list of URLs to fetch"),
+    ("#upstart-job", "an init system job"),
+    ("#include", "a list of URLs to fetch"),
+    ("## template:", "a template that is rendered on the machine"),
 ];
 
 /// Ignored keys, which only set logins or the host name for the duration of Packer's build.
@@ -98,7 +95,7 @@ pub(in crate::map) fn kind(text: &str) -> UserDataKind {
 pub(in crate::map) fn read(told: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &told.value else {
         let message = format!(
-            "cloud-init wants keys and values here, found {}",
+            "cloud-init expects keys and values here, found {}",
             told.kind()
         );
         answers.error_at(told, message, "write it as `packages: [nginx]`");
@@ -202,7 +199,7 @@ fn add_named_users(names: &str, answers: &mut InstallerAnswers) {
 /// A user other than the distribution's default user.
 fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &node.value else {
-        let message = format!("a user is a map with a `name`, found {}", node.kind());
+        let message = format!("a user must be a map with a `name`, found {}", node.kind());
         return answers.error_at(node, message, "write `- name: web`");
     };
     // Both spellings are common.
@@ -233,7 +230,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
         if !keys::CLOUD_USER.has(key) {
             answers.reject_unknown(keys::CLOUD_USER, key, value.place);
         } else if !PERSON.contains(&key) || (key == "shell" && has_other_shell) {
-            let message = format!("`{key}` of the user `{name}` is not done here");
+            let message = format!("`{key}` of the user `{name}` is not supported");
             answers.refuse_at(value, message);
         }
     }
@@ -264,7 +261,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
 
 fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
     let YamlValue::Map(entries) = &node.value else {
-        let message = format!("a file is a map with a `path`, found {}", node.kind());
+        let message = format!("a file must be a map with a `path`, found {}", node.kind());
         return answers.error_at(node, message, "write `- path: /etc/motd`");
     };
     let text = |name: &str| node.get(name).and_then(YamlNode::scalar).map(str::to_owned);
@@ -275,7 +272,7 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
         if !keys::CLOUD_FILE.has(&key.text) {
             answers.reject_unknown(keys::CLOUD_FILE, &key.text, key.place);
         } else if key.text == "source" {
-            let message = format!("`{}` of the file {path} is not done here", key.text);
+            let message = format!("`{}` of the file {path} is not supported", key.text);
             answers.refuse_at(value, message);
         }
     }
@@ -288,8 +285,8 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
         "gz+b64" => (true, true),
         _ => {
             let message =
-                format!("the file {path} has an `encoding` that cloud-init does not know");
-            let hint = "it knows b64, gzip and gz+b64";
+                format!("the file {path} has an `encoding` that cloud-init does not support");
+            let hint = "use b64, gzip or gz+b64";
             return answers.error_at(node.get("encoding").unwrap_or(node), message, hint);
         }
     };
@@ -300,8 +297,8 @@ fn file(node: &YamlNode, answers: &mut InstallerAnswers) {
     let content = match content {
         Ok(content) => content,
         Err(content) => {
-            let message = format!("the content of the file {path} is no text in its encoding");
-            let hint = "`base64 -w 0 FILE` prints what stands here";
+            let message = format!("the content of the file {path} does not decode to text");
+            let hint = "`base64 -w 0 FILE` prints the value to use";
             return answers.error_at(content, message, hint);
         }
     };
@@ -348,7 +345,7 @@ fn permissions(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<String
     let digits = text.strip_prefix("0o").unwrap_or(text);
     let mode = u32::from_str_radix(digits, 8).ok();
     if mode.is_none_or(|mode| mode > 0o7777) {
-        let message = format!("`{text}` is no mode of a file");
+        let message = format!("`{text}` is not a file mode");
         answers.error_at(node, message, "write octal digits in quotes: '0644'");
         return None;
     }
@@ -356,7 +353,7 @@ fn permissions(node: &YamlNode, answers: &mut InstallerAnswers) -> Option<String
         && mode.map(i64::from) != Some(number)
     {
         let message = format!(
-            "without quotes `{text}` is a decimal number for cloud-init, the mode {number:o}"
+            "without quotes, cloud-init reads `{text}` as a decimal number, which is mode {number:o}"
         );
         answers.warn_at(node, message);
     }

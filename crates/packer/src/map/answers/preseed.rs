@@ -242,7 +242,7 @@ fn answer(
         "passwd/root-password" => accounts.root = known().map(AccountPassword::Plain),
         "passwd/root-password-crypted" => accounts.root = known().map(AccountPassword::Hashed),
         "partman-auto/method" if value == "crypto" => {
-            answers.refuse("the disk is to be encrypted (`partman-auto/method`)");
+            answers.refuse("the disk would be encrypted (`partman-auto/method`)");
         }
         "debian-installer/add-kernel-opts" if !value.is_empty() => {
             let message =
@@ -254,7 +254,7 @@ fn answer(
             answers.reject_unknown(keys::PRESEED, question, TextSpan::default());
         }
         _ => {
-            answers.refuse(format!("`{owner} {question}` is not done here"));
+            answers.refuse(format!("`{owner} {question}` is not supported"));
         }
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings
                     .any(|part| part.strip_prefix("file=") == Some(disk.as_str())));
         if !is_usual && !HARMLESS.contains(&plain) {
             let message = format!(
-                "`{argument}` in `qemuargs` gives the machine something that it has not here"
+                "`{argument}` in `qemuargs` adds hardware that installer VMs do not support"
             );
             let hint = "files for the installer: `http_directory`, `http_content`, `cd_files`";
             return Err(mapper.refuse(span, message, hint));

@@ -205,7 +205,7 @@ fn spaces_after_the_opening_marker_of_a_heredoc_are_ignored() {
 
 #[test]
 fn the_top_folder_has_a_name_in_messages() {
-    assert_rejected(&load(".", &[]), &["the folder `.` has no template"]);
+    assert_rejected(&load(".", &[]), &["the directory `.` has no template"]);
 }
 
 fn user_data(text: &str) -> LoadedTemplate {
