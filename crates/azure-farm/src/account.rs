@@ -176,7 +176,7 @@ impl AccountBackend {
                 return Ok(());
             }
             if next == marker {
-                let (kind, cause) = (BackendErrorKind::Other, "its pages do not end");
+                let (kind, cause) = (BackendErrorKind::Other, "its listing has too many pages");
                 return Err(BackendError::new(kind, "list", self.location(), cause));
             }
             marker = next;

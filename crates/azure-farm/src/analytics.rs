@@ -32,7 +32,7 @@ impl LogWorkspaces {
     async fn rows(&self, workspace: Option<&str>, query: &str) -> Result<Vec<Vec<Value>>, String> {
         let workspace = workspace
             .or(self.usual.as_deref())
-            .ok_or("no workspace: give the gate a `workspace`, or the worker `azure.workspace`")?;
+            .ok_or("no workspace: set the gate's `workspace` or the worker's `azure.workspace`")?;
         if let Some(problem) = workspace_problem(workspace) {
             return Err(problem);
         }
@@ -83,7 +83,7 @@ fn single_value(rows: &[Vec<Value>]) -> MetricSample {
         [] => return MetricSample::Empty,
         [row] => row,
         several => {
-            let why = format!("the query has {} rows, not one", several.len());
+            let why = format!("the query returned {} rows instead of one", several.len());
             return MetricSample::Nothing(why);
         }
     };
@@ -91,7 +91,7 @@ fn single_value(rows: &[Vec<Value>]) -> MetricSample {
     match (numbers.next(), numbers.next()) {
         (Some(value), None) if value.is_finite() => MetricSample::Value(value),
         (None, _) => MetricSample::Nothing("the query's row has no number".to_owned()),
-        _ => MetricSample::Nothing("the query's row has several numbers, not one".to_owned()),
+        _ => MetricSample::Nothing("the query's row has several numbers instead of one".to_owned()),
     }
 }
 

@@ -53,9 +53,9 @@ impl GuestShell for RunCommandShell {
                     status: i32::try_from(exit).unwrap_or(-1),
                     output: output + &error,
                 }),
-                Ok(ScriptResult::Late) => Err("the command did not end".to_owned()),
-                Ok(ScriptResult::Off) => Err("the machine powered off".to_owned()),
-                Ok(ScriptResult::Gone) => Err("the machine is gone".to_owned()),
+                Ok(ScriptResult::Late) => Err("the command did not finish".to_owned()),
+                Ok(ScriptResult::Off) => Err("the VM powered off".to_owned()),
+                Ok(ScriptResult::Gone) => Err("the VM is gone".to_owned()),
                 Err(
                     AttemptError::Failed { reason, .. }
                     | AttemptError::Errored { reason }
@@ -89,7 +89,7 @@ pub(crate) async fn run_tests(
     let from = BootSource::Image(AzureImageId::Id(version));
     bench.ensure_running(&from).await?;
     let name = bench.machine().cloned();
-    let name = name.ok_or_else(|| AttemptError::errored("the new machine is gone"))?;
+    let name = name.ok_or_else(|| AttemptError::errored("the new VM is gone"))?;
     let machine = CheckTarget {
         dial: Arc::new(address(bakes, &name).await?),
         shell: Arc::new(RunCommandShell {
@@ -110,7 +110,7 @@ pub(crate) async fn run_tests(
         let test = &check::start_app(&*bakes.clock, &machine, &test, limit, told).await?;
         check::pass(&*bakes.clock, &machine, &test.checks, limit, told)
             .await
-            .map_err(|unmet| AttemptError::failed(format!("on a new machine: {unmet}")))?;
+            .map_err(|unmet| AttemptError::failed(format!("on a new VM: {unmet}")))?;
         if bakes.options.vm.tags.contains_key(NO_VM_AGENT_TAG) {
             let text = "warning: failed units are not listed, because the image has no VM agent";
             attempt.log.engine(0, text);
@@ -123,7 +123,7 @@ pub(crate) async fn run_tests(
 
 /// The VM's address in the worker's network.
 async fn address(bakes: &AzureBaker, machine: &ArmName) -> Result<IpAddr, AttemptError> {
-    let doing = "look for the address of the new machine";
+    let doing = "look up the address of the new VM";
     let made = machines::get(&bakes.scope, machine);
     let made = bakes
         .ask
@@ -141,5 +141,5 @@ async fn address(bakes: &AzureBaker, machine: &ArmName) -> Result<IpAddr, Attemp
     let interface = found.await?.and_then(NetworkInterface::of);
     interface
         .and_then(|interface| interface.address())
-        .ok_or_else(|| AttemptError::errored("the new machine has no address"))
+        .ok_or_else(|| AttemptError::errored("the new VM has no address"))
 }

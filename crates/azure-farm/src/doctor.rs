@@ -83,11 +83,11 @@ impl DoctorRun {
     async fn run(&mut self, settings: &AzureSettings) {
         let audience = self.azure.cloud().manager_audience.clone();
         if let Err(err) = self.azure.tokens().token(&audience).await {
-            let fix = "give the machine an identity, or say another one in azure.credential";
+            let fix = "assign a managed identity to the VM, or set a different azure.credential";
             let said = oast_daemon::telemetry::chain(&err).to_string();
             return self.add_finding("identity", PreflightOutcome::Failed, said, Some(fix));
         }
-        let said = "Azure gives a token".to_owned();
+        let said = "Azure issued a token".to_owned();
         self.add_finding("identity", PreflightOutcome::Passed, said, None);
 
         let GroupScope {
@@ -149,7 +149,7 @@ impl DoctorRun {
                 let fix = match problem.class {
                     ErrorClass::NotFound => fix,
                     ErrorClass::Denied => {
-                        "give the identity the role that deploy/azure makes for workers, on the resource group"
+                        "assign the worker role from deploy/azure to the identity on the resource group"
                     }
                     _ => "see what Azure says",
                 };
@@ -172,7 +172,8 @@ impl DoctorRun {
         let permissions = match listed {
             Ok(permissions) => permissions,
             Err(problem) => {
-                let fix = "see what Azure says; permissions show when they are needed";
+                let fix =
+                    "check Azure's error; missing permissions are reported when they are needed";
                 return self.add_finding(
                     "permissions",
                     PreflightOutcome::Limited,

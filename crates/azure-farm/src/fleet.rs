@@ -153,7 +153,7 @@ impl ProviderInner {
         since: Duration,
     ) -> ProviderResult<InventorySnapshot> {
         let looked = self.looks.snapshot_since(since, of).await;
-        looked.map_err(|problem| provider_error("look at the scale sets", &problem))
+        looked.map_err(|problem| provider_error("list the scale sets", &problem))
     }
 
     /// Returns a fresh observation of one set.
@@ -209,7 +209,7 @@ impl ProviderInner {
         self.copy_of(image, region).ok_or_else(|| ProviderError {
             kind: ErrorKind::Permanent,
             doing: doing.to_owned(),
-            reason: "the version was published before the farm knew Azure: run its pipeline again"
+            reason: "the version was published before the farm was configured for Azure: run its pipeline again"
                 .to_owned(),
         })
     }
@@ -218,7 +218,7 @@ impl ProviderInner {
     /// back end, which reports that it has no instances.
     async fn back_end(&self, set: &str) -> ProviderResult<Box<dyn BackEnd + '_>> {
         let known = self.looks.set(set).await;
-        let known = known.map_err(|problem| provider_error("look at the scale sets", &problem))?;
+        let known = known.map_err(|problem| provider_error("list the scale sets", &problem))?;
         Ok(match known.filter(|set| set.record.is_uniform()) {
             Some(set) => Box::new(UniformSet { inner: self, set }),
             None => Box::new(FlexibleSet(self)),
@@ -330,7 +330,7 @@ struct DesiredSet {
 
 impl DesiredSet {
     fn of(spec: &SetSpec) -> ProviderResult<DesiredSet> {
-        let doing = format!("make scale set {}", spec.name);
+        let doing = format!("create scale set {}", spec.name);
         let name =
             ArmName::new(&*spec.name).map_err(|problem| provider_error(&*doing, &problem))?;
         let record = SetTags::of(spec).map_err(|reason| ProviderError {
@@ -353,7 +353,7 @@ impl DesiredSet {
     }
 
     fn action_description(&self) -> String {
-        format!("make scale set {}", self.name)
+        format!("create scale set {}", self.name)
     }
 
     fn permanent_error(&self, reason: String) -> ProviderError {
@@ -445,7 +445,7 @@ fn instance_not_found(target: &OperationTarget, verb: &str) -> ProviderError {
     ProviderError {
         kind: ErrorKind::NotFound,
         doing: describe_action(target, verb),
-        reason: "it is not there".to_owned(),
+        reason: "it does not exist".to_owned(),
     }
 }
 

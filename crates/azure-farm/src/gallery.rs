@@ -279,7 +279,7 @@ impl PublishJob<'_> {
         self.release_fast_copies().await?;
         let name = self.record_name();
         let settled = self.copies.cleanup_log.mark_complete(&name).await;
-        settled.map_err(|err| AttemptError::errored(format!("cross out what was begun: {err}")))?;
+        settled.map_err(|err| AttemptError::errored(format!("clear the cleanup record: {err}")))?;
         self.log_line(format!("{} can start in {}", self.version, self.region));
         Ok(())
     }
@@ -389,16 +389,15 @@ impl PublishJob<'_> {
         name: &str,
         reads: Result<Vec<ArmCall>, AzureError>,
     ) -> Result<(), AttemptError> {
-        let reads = reads.map_err(|problem| attempt_error("write down what is begun", &problem))?;
+        let reads = reads.map_err(|problem| attempt_error("write the cleanup record", &problem))?;
         let debt = CleanupRecord {
             run: self.copy.run.to_string(),
             resources: reads.into_iter().map(|call| call.target).collect(),
             ..CleanupRecord::default()
         };
         let written = self.copies.cleanup_log.record_intent(name, &debt).await;
-        written.map_err(|err| {
-            AttemptError::errored(format!("write down what is begun on Azure: {err}"))
-        })
+        written
+            .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
     }
 
     fn count(&self, route: CopyRoute, is_made: bool) {
@@ -467,7 +466,7 @@ impl PublishJob<'_> {
         }
         if self.region != self.copies.region {
             let why = format!(
-                "the copy in {} is tried by workers whose `azure.region` is that, and this one's is {}",
+                "the copy in {} must be tested by a worker with that `azure.region`, but this worker's is {}",
                 self.region, self.copies.region
             );
             return Err(AttemptError::errored(why));
@@ -485,7 +484,7 @@ impl PublishJob<'_> {
         if self.copy.tests.is_empty() {
             return Ok(());
         }
-        self.log_line(format!("try {route} in {} on a new machine", self.region));
+        self.log_line(format!("test {route} in {} on a new VM", self.region));
         let version = copy_id(
             &self.copies.scope,
             (&self.copies.gallery_scope, &self.copies.gallery),
@@ -541,7 +540,7 @@ impl PublishJob<'_> {
         let call = model.and_then(|model| self.definition.put(model));
         let call = call.map(|call| options::tagged(call, &self.bakes.options.vm));
         let doing =
-            format!("make the image definition in gallery {gallery}, which has to be there");
+            format!("create the image definition in gallery {gallery}, which must already exist");
         self.copies
             .ask
             .run_to_completion(&doing, call, SHORT)

@@ -91,19 +91,19 @@ impl Default for ShipConfig {
 
 impl Validate for ShipConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
-        problems.require(!self.farm.is_empty(), "farm", "must be said");
+        problems.require(!self.farm.is_empty(), "farm", "is required");
         let told = !self.endpoint.is_empty() || !self.traces.is_empty();
-        problems.require(told, "endpoint", "must be said, or `traces`");
+        problems.require(told, "endpoint", "is required unless `traces` is set");
         let whole = self.endpoint.is_empty() == self.rule.is_empty();
-        problems.require(whole, "rule", "goes with `endpoint`: say both or neither");
+        problems.require(whole, "rule", "requires `endpoint`: set both or neither");
         let http =
             Url::parse(&self.traces).is_ok_and(|url| ["http", "https"].contains(&url.scheme()));
         let traces = self.traces.is_empty() || http;
-        problems.require(traces, "traces", "must be an address with http or https");
+        problems.require(traces, "traces", "must be an http or https URL");
         let path = self.data_dir.is_absolute();
         problems.require(path, "data_dir", "must be an absolute path");
         let room = self.buffer.bytes() >= 16 << 20;
-        problems.require(room, "buffer", "must be 16MiB or more");
+        problems.require(room, "buffer", "must be at least 16MiB");
     }
 }
 

@@ -230,7 +230,7 @@ impl AzureSettings {
         let way = "an operator may add it to `sources` in [azure] of the workers' configuration";
         if begins(&own) || begins(&self.gallery) {
             return Some(format!(
-                "it lies in the farm's own resource group or gallery, with other teams' images; name one of yours as `from: {{ image: NAME, channel: stable }}`, or {way}"
+                "it is in the farm's own resource group or gallery, with other teams' images; refer to your own image with `from: {{ image: NAME, channel: stable }}`, or {way}"
             ));
         }
         self.sources.as_ref().map(|_| way.to_owned())

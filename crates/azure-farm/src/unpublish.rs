@@ -109,7 +109,7 @@ impl UnpublishJob<'_> {
         if !self.is_ours(&found) {
             warn!(
                 version = %self.removal.version,
-                place, "A gallery version of the same name is not this farm's, and stays."
+                place, "A gallery version of the same name belongs to another farm; keeping it."
             );
             return Ok(());
         }
@@ -143,7 +143,7 @@ impl UnpublishJob<'_> {
         }
         self.attempt.log.engine(0, format!("{doing}: {problem}"));
         if problem.class == ErrorClass::Denied {
-            warn!(definition = %definition.image, %problem, "An image definition stays.");
+            warn!(definition = %definition.image, %problem, "An image definition was not deleted.");
         }
         Ok(())
     }

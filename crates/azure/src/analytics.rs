@@ -61,7 +61,7 @@ impl AnalyticsClient {
         }
         let rows = answer.pointer("/tables/0/rows").and_then(Value::as_array);
         let rows = rows.ok_or_else(|| {
-            let why = "the answer to a query has no table";
+            let why = "the query response has no table";
             AzureError::ours(ErrorClass::Permanent, ours::UNREADABLE, why)
         })?;
         let row = |row: &Value| row.as_array().cloned().unwrap_or_default();

@@ -72,7 +72,7 @@ pub struct ExpectedMachine<'a> {
 /// Why a document proves nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AttestationError {
-    #[error("the attested document is refused: {0}")]
+    #[error("the attested document was rejected: {0}")]
     Message(SignedMessageError),
     #[error("the attested document cannot be read")]
     Unreadable,
@@ -81,7 +81,7 @@ pub enum AttestationError {
          `azure.attestation.signer` of the worker"
     )]
     Signer(String),
-    #[error("the attested document was made for another connection")]
+    #[error("the attested document was issued for another connection")]
     Nonce,
     #[error("the attested document is valid from {from} to {until}; check the worker's clock")]
     Time { from: Timestamp, until: Timestamp },
@@ -92,7 +92,7 @@ pub enum AttestationError {
         expected: String,
     },
     #[error(
-        "the attested document's certificates do not lead from `{0}` to a trusted root; check \
+        "the attested document's certificates do not chain from `{0}` to a trusted root; check \
          `roots`, `intermediates` and `issuer_hosts` in `azure.attestation` of the worker"
     )]
     Untrusted(String),

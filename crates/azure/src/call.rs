@@ -165,7 +165,7 @@ impl ArmName {
             return Ok(ArmName(name));
         }
         let why = format!(
-            "'{}' cannot be the name of a resource: 1 to {LONGEST_NAME} letters, digits, '-', '_', '.', '(' and ')', and no '.' at an end",
+            "'{}' is not a valid resource name: use 1 to {LONGEST_NAME} letters, digits, '-', '_', '.', '(' and ')', and no '.' at either end",
             name.escape_debug()
         );
         Err(AzureError::ours(

@@ -294,7 +294,7 @@ impl AzureClient {
     pub async fn read(&self, call: &ArmCall, within: Duration) -> Result<Value, AzureError> {
         let reply = self.send(call, within).await?;
         serde_json::from_slice(&reply.body).map_err(|error| {
-            let why = format!("the answer is not JSON: {error}");
+            let why = format!("the response is not JSON: {error}");
             AzureError::ours(ErrorClass::Transient, ours::UNREADABLE, why)
         })
     }
@@ -470,7 +470,7 @@ impl AzureClient {
             };
             seen.push(std::mem::replace(&mut page.target, next));
             if seen.len() >= MOST_PAGES || seen.contains(&page.target) {
-                return Err(unreadable("a list whose pages do not end"));
+                return Err(unreadable("a list with too many pages"));
             }
         }
     }
@@ -526,7 +526,7 @@ fn no_permit_error(wait: Duration) -> AzureError {
         retry_after: Some(wait),
     };
     let why = format!(
-        "the farm's own calls use up one of Azure's limits: this one would have to wait for {} s",
+        "the farm's own calls have exhausted an Azure rate limit: this call would have to wait for {} s",
         wait.as_secs()
     );
     AzureError::ours(class, ours::NO_LEAVE, why)
@@ -541,7 +541,7 @@ pub(crate) fn token_error(error: TokenFetchError) -> AzureError {
 }
 
 fn timeout_error(operation: &LongRunningOperation, within: Duration) -> AzureError {
-    let why = format!("{operation:?} is not over within {within:?}; it can be followed on");
+    let why = format!("{operation:?} did not finish within {within:?}; polling can be resumed");
     let mut problem = AzureError::ours(ErrorClass::Transient, ours::OUT_OF_TIME, why);
     problem.may_be_done = true;
     problem

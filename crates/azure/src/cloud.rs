@@ -69,7 +69,7 @@ pub struct CloudSettings {
 pub enum CloudConfigError {
     /// No such name.
     #[error(
-        "there is no cloud '{name}': use public, us-government or china, and replace single addresses beside it"
+        "unknown cloud '{name}': use public, us-government or china, and override individual endpoints if needed"
     )]
     Unknown {
         /// What was given.
@@ -77,7 +77,7 @@ pub enum CloudConfigError {
     },
     /// Not an address at all.
     #[error(
-        "{field}: '{given}' is not an address ({why}): write https://HOST or https://HOST:PORT"
+        "{field}: '{given}' is not a valid URL ({why}): write https://HOST or https://HOST:PORT"
     )]
     Address {
         /// Which setting.
@@ -89,7 +89,7 @@ pub enum CloudConfigError {
     },
     /// Tokens would travel in the clear.
     #[error(
-        "{field}: '{given}' is not https, and tokens go there: only this machine may be reached without TLS"
+        "{field}: '{given}' must use https because it receives tokens: only loopback addresses may omit TLS"
     )]
     Clear {
         /// Which setting.
@@ -219,11 +219,11 @@ pub(crate) fn address(field: &'static str, given: &str) -> Result<Url, CloudConf
         return Err(CloudConfigError::Address {
             field,
             given: "...@...".to_owned(),
-            why: "it has a user in it".to_owned(),
+            why: "it contains a user name".to_owned(),
         });
     }
     if url.host().is_none() || url.path() != "/" || url.query().is_some() {
-        return Err(wrong("there is more than a host and a port in it"));
+        return Err(wrong("it contains more than a host and a port"));
     }
     match url.scheme() {
         "https" => Ok(url),

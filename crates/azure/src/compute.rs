@@ -44,7 +44,7 @@ pub use azure_mgmt_compute::package_2024_07_01::models;
 /// The body does not match the type.
 pub fn read<Model: DeserializeOwned>(body: Value) -> Result<Model, AzureError> {
     serde_json::from_value(body).map_err(|error| {
-        let why = format!("Azure's answer is not what its type says: {error}");
+        let why = format!("Azure's response has an unexpected format: {error}");
         AzureError::ours(ErrorClass::Permanent, ours::UNREADABLE, why)
     })
 }

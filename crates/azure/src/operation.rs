@@ -195,7 +195,7 @@ pub fn parse_operation_start(
     match (verb, reply.status) {
         (CallVerb::Delete | CallVerb::Write, 202) => running(PollPhase::Resource),
         (CallVerb::Act, 202) => Err(lost_operation_error(
-            "the answer to an action names no operation that could be followed",
+            "the response to an action has no operation to poll",
         )),
         (CallVerb::Write, _) => match state(body.as_ref()) {
             ProvisioningState::Running => running(PollPhase::Resource),
@@ -269,7 +269,7 @@ impl LongRunningOperation {
             // A 202 without a body, as a Location would return.
             return match reply.status {
                 202 => Ok(PollProgress::Wait(retry_after(&reply.headers))),
-                _ => Err(unreadable("the operation's answer has no status")),
+                _ => Err(unreadable("the operation's response has no status")),
             };
         };
         match outcome(&said) {
@@ -352,7 +352,7 @@ impl LongRunningOperation {
         }
         match self.verb {
             CallVerb::Act | CallVerb::Read => Err(lost_operation_error(
-                "the operation is not known any more; look at the resource to see what became of it",
+                "the operation is no longer known; check the resource for its outcome",
             )),
             CallVerb::Write | CallVerb::Delete => Ok(self.enter_phase(PollPhase::Resource)),
         }
@@ -416,7 +416,7 @@ fn body(reply: &HttpReply) -> Result<Option<Value>, AzureError> {
     }
     let read = serde_json::from_slice(&reply.body);
     read.map(Some)
-        .map_err(|error| unreadable(&format!("the answer is not JSON: {error}")))
+        .map_err(|error| unreadable(&format!("the response is not JSON: {error}")))
 }
 
 /// Checks that a link is safe to send the token to.
@@ -427,7 +427,7 @@ pub(crate) fn trusted_link(link: &str, cloud: &CloudEndpoints) -> Result<String,
     }
     // Some services return only a path.
     let url = cloud.manager.join(link);
-    let url = url.map_err(|error| refuse(format!("a link that is none: {error}")))?;
+    let url = url.map_err(|error| refuse(format!("an invalid link: {error}")))?;
     match cloud.is_manager(&url) {
         true => Ok(Url::into(url)),
         false => Err(refuse(format!(

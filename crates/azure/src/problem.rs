@@ -210,7 +210,7 @@ impl AzureError {
             said.code = format!("Operation{status}");
         }
         if said.message.is_empty() {
-            said.message = format!("the operation ended as {status} and says no more");
+            said.message = format!("the operation ended as {status} without details");
         }
         let mut problem = said.classify(None, None);
         problem.request_id = request_id(headers);
@@ -277,7 +277,7 @@ impl RawError {
         if said.message.is_empty() {
             let body = String::from_utf8_lossy(&reply.body);
             said.message = match body.trim().is_empty() {
-                true => format!("an answer {} without a body", reply.status),
+                true => format!("a {} response without a body", reply.status),
                 false => body.trim().to_owned(),
             };
         }

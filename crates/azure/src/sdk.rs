@@ -115,13 +115,13 @@ pub(crate) fn capture_blob_request<Asked: Future>(
 pub(crate) fn to_http_request(url: Url, asked: &Request) -> Result<HttpRequest, AzureError> {
     let bad = |why: &str| AzureError::ours(ErrorClass::Permanent, ours::BAD_REQUEST, why);
     let method = Method::from_bytes(asked.method().as_ref().as_bytes());
-    let method = method.map_err(|_| bad("the generated client's method is none"))?;
+    let method = method.map_err(|_| bad("the generated client's method is invalid"))?;
     let mut headers = HeaderMap::new();
     for (name, value) in asked.headers().iter() {
         let name = HeaderName::from_bytes(name.as_str().as_bytes());
         let value = HeaderValue::from_str(value.as_str());
         let (Ok(name), Ok(value)) = (name, value) else {
-            return Err(bad("a header of the generated client's is none"));
+            return Err(bad("a header of the generated client is invalid"));
         };
         headers.insert(name, value);
     }

@@ -68,7 +68,7 @@ pub enum TransportError {
         error: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The connection closed before the response arrived. The request may have been executed.
-    #[error("no answer from {host}")]
+    #[error("no response from {host}")]
     Unanswered {
         /// The target host.
         host: String,
@@ -77,7 +77,7 @@ pub enum TransportError {
         error: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The request timed out and may have been executed.
-    #[error("no answer from {host} within {limit:?}")]
+    #[error("no response from {host} within {limit:?}")]
     Late {
         /// The target host.
         host: String,

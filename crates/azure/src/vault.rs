@@ -122,7 +122,8 @@ impl VaultClient {
             let Some(next) = page.next_link.filter(|next| !next.is_empty()) else {
                 return Ok(listed);
             };
-            url = Url::parse(&next).map_err(|_| unreadable("the link to the next page is none"))?;
+            url = Url::parse(&next)
+                .map_err(|_| unreadable("the link to the next page is invalid"))?;
             if url.origin() != self.address.origin() {
                 // The token must be sent only to this vault.
                 return Err(unreadable("the next page is at another address"));
@@ -155,7 +156,8 @@ impl VaultClient {
         let reply =
             service::send_authorized(&self.azure, &self.storage, audience, request, WITHIN).await?;
         // The body is not included in the error.
-        serde_json::from_slice(&reply.body).map_err(|_| unreadable("the answer has another form"))
+        serde_json::from_slice(&reply.body)
+            .map_err(|_| unreadable("the response has an unexpected format"))
     }
 }
 

@@ -35,13 +35,13 @@ impl AzureBaker {
                 let base = named.image.layers.last().map(|top| layer_base(bake, *top));
                 base.transpose()?.flatten().ok_or_else(|| {
                     AttemptError::failed(format!(
-                        "{} was not baked on Azure; leave `engine: azure-vm` out",
+                        "{} was not baked on Azure; remove `engine: azure-vm`",
                         named.version
                     ))
                 })
             }
             other => Err(AttemptError::failed(format!(
-                "a machine on Azure cannot start from {other}"
+                "an Azure VM cannot start from {other}"
             ))),
         }
     }

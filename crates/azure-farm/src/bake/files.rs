@@ -55,21 +55,21 @@ impl AzureBaker {
         let call = model.and_then(|model| disks::put(&self.scope, name, model));
         let call = call.map(|call| options::disk(call, &self.options.vm));
         self.ask
-            .run_to_completion("make a disk for files", call, SHORT)
+            .run_to_completion("create a disk for files", call, SHORT)
             .await?;
         let call = disks::grant(&self.scope, name, disks::DiskAccess::Write, LINK_SECONDS);
         let granted = self
             .ask
-            .run_to_completion("ask for a link to the disk", call, SHORT)
+            .run_to_completion("request a SAS URL for the disk", call, SHORT)
             .await?;
         let link = disks::link(granted.as_ref());
-        let link = link.map_err(|problem| attempt_error("read the link to the disk", &problem))?;
+        let link = link.map_err(|problem| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         let sent = upload(&self.storage, &link, &source, UploadOptions::default()).await;
         sent.map_err(|err| AttemptError::errored(format!("upload files: {}", chain(&err))))?;
         let call = disks::revoke(&self.scope, name);
         self.ask
-            .run_to_completion("end the upload", call, SHORT)
+            .run_to_completion("finish the upload", call, SHORT)
             .await
             .map(drop)
     }
@@ -182,7 +182,7 @@ impl VmBackend<'_> {
                             .read_file(&self.bake.tree, &entry.path, left);
                     let bytes = bytes.map_err(|err| {
                         let text = chain(&err).to_string();
-                        AttemptError::failed(format!("bring {} to a machine: {text}", entry.path))
+                        AttemptError::failed(format!("copy {} to a VM: {text}", entry.path))
                     })?;
                     left = left.saturating_sub(*size);
                     header.set_mode(if *executable { 0o755 } else { 0o644 });
@@ -207,7 +207,7 @@ impl VmBackend<'_> {
         for (index, export) in exports {
             stage_copy::append(&mut archive, *index, export, &mut left).map_err(|err| {
                 let text = format!(
-                    "{}: bring its files to the VM: {err}",
+                    "{}: copy its files to the VM: {err}",
                     self.bake.label(*index)
                 );
                 match err.kind() {

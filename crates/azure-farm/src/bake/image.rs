@@ -85,16 +85,12 @@ impl VmBackend<'_> {
                 } => {
                     let lines = output.lines().chain(error.lines());
                     return Err(AttemptError::Failed {
-                        reason: format!(
-                            "the system cannot be made one that others start from: exit code {exit}"
-                        ),
+                        reason: format!("the VM cannot be generalized: exit code {exit}"),
                         details: lines.map(str::to_owned).collect(),
                     });
                 }
                 ScriptResult::Late | ScriptResult::Gone | ScriptResult::Off => {
-                    return Err(AttemptError::errored(
-                        "making the system one that others start from did not end",
-                    ));
+                    return Err(AttemptError::errored("generalizing the VM did not finish"));
                 }
             }
         }
@@ -105,7 +101,7 @@ impl VmBackend<'_> {
         let found = self
             .baker
             .ask
-            .get_optional("read the copy of the disk", call)
+            .get_optional("read the disk snapshot", call)
             .await?;
         let found = found.unwrap_or_default();
         let bytes = found

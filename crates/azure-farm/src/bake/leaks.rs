@@ -58,7 +58,7 @@ impl VmBackend<'_> {
                     .report_leaks(index, &parse_leaks(&output, &secrets));
             }
             ScriptResult::Ran { exit, error, .. } => format!("exit code {exit}: {}", error.trim()),
-            ScriptResult::Late => "it took too long".to_owned(),
+            ScriptResult::Late => "it timed out".to_owned(),
             ScriptResult::Off => "the VM powered off".to_owned(),
             ScriptResult::Gone => "the VM was evicted".to_owned(),
         };

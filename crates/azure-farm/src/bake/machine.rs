@@ -159,7 +159,7 @@ impl AzureBaker {
         let call = traits::get(&copy.snapshot);
         let found = self
             .ask
-            .get_optional("read the copy of the disk", call)
+            .get_optional("read the disk snapshot", call)
             .await?;
         Ok(found.unwrap_or_default())
     }
@@ -170,8 +170,9 @@ impl AzureBaker {
         attempt: &TaskAttempt,
     ) -> Result<(), AttemptError> {
         let all = self.cleanup_log.pending_records().await;
-        let all = all
-            .map_err(|err| AttemptError::errored(format!("read what was begun on Azure: {err}")))?;
+        let all = all.map_err(|err| {
+            AttemptError::errored(format!("read the Azure cleanup records: {err}"))
+        })?;
         let (ours, own) = (
             format!("bake-{}-", attempt.task),
             cleanup_record_name(attempt),
@@ -180,7 +181,7 @@ impl AzureBaker {
             if name.starts_with(&ours) && name != own {
                 attempt
                     .log
-                    .engine(0, "remove what an earlier attempt has made");
+                    .engine(0, "delete the resources of an earlier attempt");
                 self.spawn_cleanup(name);
             }
         }
@@ -247,7 +248,7 @@ impl AzureBaker {
         let began = clock.monotonic();
         if let Err(error) = self.ask.0.run(&call, SHORT).await {
             // The response may have been lost, so look the script up by name.
-            let found = self.ask.get_optional("look for the script", look());
+            let found = self.ask.get_optional("look up the script", look());
             let may_run = found.await?.is_some_and(|found| {
                 let state = ScriptExecution::of(&found);
                 !matches!(error, OperationError::Failed { .. })
@@ -282,7 +283,7 @@ impl AzureBaker {
             }
             let found = self
                 .ask
-                .get_optional("see how far the script is", look())
+                .get_optional("check the script's progress", look())
                 .await?;
             let Some(found) = found else {
                 return Ok(ScriptResult::Gone);
@@ -351,7 +352,7 @@ impl<'a> BuilderVm<'a> {
     ) -> Result<BuilderVm<'a>, AttemptError> {
         let subnet = bakes.settings.subnet.clone().ok_or_else(|| {
             AttemptError::errored(
-                "this worker may start no machines: say `azure.subnet` in its configuration",
+                "this worker cannot start VMs: set `azure.subnet` in its configuration",
             )
         })?;
         Ok(BuilderVm {
@@ -399,7 +400,7 @@ impl<'a> BuilderVm<'a> {
             Ok((tagged, parts))
         };
         let (resources, parts) =
-            calls().map_err(|problem| attempt_error("write down what is begun", &problem))?;
+            calls().map_err(|problem| attempt_error("write the cleanup record", &problem))?;
         let debt = CleanupRecord {
             run: self.run_tag(),
             resources,
@@ -411,9 +412,8 @@ impl<'a> BuilderVm<'a> {
             .cleanup_log
             .record_intent(&cleanup_record_name(self.attempt), &debt)
             .await;
-        written.map_err(|err| {
-            AttemptError::errored(format!("write down what is begun on Azure: {err}"))
-        })
+        written
+            .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
     }
 
     /// Uploads the archive of the commit's files to a disk that is attached to each VM of the
@@ -427,7 +427,7 @@ impl<'a> BuilderVm<'a> {
         self.files = Some(name.clone());
         self.record_intent().await?;
         self.log_line(format!(
-            "bring {} KiB of the commit's files",
+            "copy {} KiB of the commit's files",
             archive.len() >> 10
         ));
         let tags = json!({RUN: self.run_tag()});
@@ -445,7 +445,7 @@ impl<'a> BuilderVm<'a> {
             if present.from == *from {
                 self.record_intent().await?;
                 let call = machines::start(&self.bakes.scope, &present.name);
-                let call = call.map_err(|problem| attempt_error("start the machine", &problem))?;
+                let call = call.map_err(|problem| attempt_error("start the VM", &problem))?;
                 match self.bakes.ask.0.run(&call, SHORT).await {
                     Ok(_) => {
                         self.present = Some(RunningBuilder {
@@ -455,7 +455,7 @@ impl<'a> BuilderVm<'a> {
                         return Ok(());
                     }
                     Err(error) => self.log_line(format!(
-                        "the machine does not start again, another one goes on: {}",
+                        "the VM did not restart; continuing on a new one: {}",
                         error.problem()
                     )),
                 }
@@ -473,7 +473,7 @@ impl<'a> BuilderVm<'a> {
         let call = machines::delete(&self.bakes.scope, &present.name);
         let ask = &self.bakes.ask;
         // Wait, because the files disk must be free for the next VM.
-        ask.run_to_completion("delete the machine", call, SHORT)
+        ask.run_to_completion("delete the VM", call, SHORT)
             .await
             .map(drop)
     }
@@ -511,14 +511,14 @@ impl<'a> BuilderVm<'a> {
                 },
             },
         };
-        let mut refused = "no size is named".to_owned();
+        let mut refused = "no VM size is configured".to_owned();
         for (size, spot) in self.builder_spec.candidates() {
             let plan = self.plan(&name, &size, spot, image.clone());
             let call = plan.put(&self.bakes.scope, &name);
             let call = call.map(|call| options::machine(call, &wanted.vm, wanted.plan.as_ref()));
-            let call = call.map_err(|problem| attempt_error("make a machine", &problem))?;
+            let call = call.map_err(|problem| attempt_error("create a VM", &problem))?;
             self.log_line(format!(
-                "make a machine of size {size}{}",
+                "create a VM of size {size}{}",
                 if spot { ", spot" } else { "" }
             ));
             match self.bakes.ask.0.run(&call, CREATION).await {
@@ -543,7 +543,7 @@ impl<'a> BuilderVm<'a> {
                     let left = machines::delete(&self.bakes.scope, &name);
                     self.bakes
                         .ask
-                        .run_to_completion("delete what was begun", left, SHORT)
+                        .run_to_completion("delete the partially created resources", left, SHORT)
                         .await?;
                 }
                 // Another attempt would wait just as long for the same image.
@@ -553,11 +553,11 @@ impl<'a> BuilderVm<'a> {
                         error.problem()
                     )));
                 }
-                Err(error) => return Err(operation_attempt_error("make a machine", &error)),
+                Err(error) => return Err(operation_attempt_error("create a VM", &error)),
             }
         }
         Err(AttemptError::errored(format!(
-            "Azure has no machine for this bake; name other sizes in `bake.machine.sizes`: {refused}"
+            "Azure has no VM available for this bake; list other sizes in `bake.machine.sizes`: {refused}"
         )))
     }
 
@@ -586,7 +586,7 @@ impl<'a> BuilderVm<'a> {
         let model = read(body);
         let call = model.and_then(|model| disks::put(&self.bakes.scope, &name, model));
         let call = call.map(|call| options::disk(call, vm));
-        let doing = "make a disk of the copy that the last step left";
+        let doing = "create a disk from the previous step's snapshot";
         self.bakes.ask.run_to_completion(doing, call, SHORT).await?;
         Ok(self.bakes.scope.compute("disks", &name))
     }
@@ -650,7 +650,7 @@ impl<'a> BuilderVm<'a> {
             let call = machines::view(&bakes.scope, &present.name);
             let view = bakes
                 .ask
-                .get_optional("see whether the machine is off", call);
+                .get_optional("check whether the VM is stopped", call);
             let Some(view) = view.await? else {
                 return Ok(ScriptResult::Gone);
             };
@@ -704,13 +704,12 @@ impl<'a> BuilderVm<'a> {
     ) -> Result<AzureDisk, AttemptError> {
         let Some(present) = &mut self.present else {
             return Err(AttemptError::errored(
-                "the machine was taken away when its disk was to be copied",
+                "the VM was evicted before its disk snapshot was taken",
             ));
         };
         let (scope, ask) = (&self.bakes.scope, &self.bakes.ask);
         let call = machines::power_off(scope, &present.name);
-        ask.run_to_completion("stop the machine", call, SHORT)
-            .await?;
+        ask.run_to_completion("stop the VM", call, SHORT).await?;
         present.stopped = true;
         let disk = ArmName::new(format!("{}-os", present.name));
         let disk = disk.map_err(|problem| attempt_error("find a name", &problem))?;
@@ -724,7 +723,7 @@ impl<'a> BuilderVm<'a> {
                 }
             })
         });
-        ask.run_to_completion("copy the machine's disk", call, SHORT)
+        ask.run_to_completion("take a snapshot of the VM's disk", call, SHORT)
             .await?;
         let copy = AzureDisk {
             snapshot: scope.compute("snapshots", name),

@@ -38,7 +38,7 @@ impl AzureBaker {
         let name = format!("{}-base", name_prefix(attempt));
         let name = ArmName::new(name).map_err(|problem| attempt_error("find a name", &problem))?;
         let call = disks::get(&self.scope, &name);
-        let call = call.map_err(|problem| attempt_error("write down what is begun", &problem))?;
+        let call = call.map_err(|problem| attempt_error("write the cleanup record", &problem))?;
         let debt = CleanupRecord {
             run: run_of(attempt),
             resources: vec![call.target],
@@ -50,7 +50,7 @@ impl AzureBaker {
             .record_intent(&cleanup_record_name(attempt), &debt)
             .await;
         written.map_err(|err| {
-            AttemptError::errored(format!("write down what is begun on Azure: {err}"))
+            AttemptError::errored(format!("write the Azure cleanup record: {err}"))
         })?;
         self.read_disk(attempt, &name, (&image.image, source), to)
             .await
@@ -72,28 +72,28 @@ impl AzureBaker {
         }));
         let call = model.and_then(|model| disks::put(scope, name, model));
         let call = call.map(|call| options::disk(call, &self.options.vm));
-        let doing = format!("make a disk of {image}");
+        let doing = format!("create a disk from {image}");
         self.ask.run_to_completion(&doing, call, SHORT).await?;
         let call = disks::grant(scope, name, disks::DiskAccess::Read, LINK_SECONDS);
         let granted = self
             .ask
-            .run_to_completion("ask for a link to the disk", call, SHORT);
+            .run_to_completion("request a SAS URL for the disk", call, SHORT);
         let link = disks::link(granted.await?.as_ref());
         let link = link
-            .map_err(|problem: AzureError| attempt_error("read the link to the disk", &problem))?;
+            .map_err(|problem: AzureError| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         attempt.log.engine(0, format!("read the disk of {image}"));
         let read = download(&self.storage, &link, to.as_std_path(), PART).await;
         // A disk cannot be deleted while it has an active SAS.
         let call = disks::revoke(scope, name);
         self.ask
-            .run_to_completion("take the link back", call, SHORT)
+            .run_to_completion("revoke the SAS URL", call, SHORT)
             .await?;
         let read =
             read.map_err(|err| AttemptError::errored(format!("read the disk: {}", chain(&err))))?;
         attempt
             .log
-            .engine(0, format!("{} MiB of the disk are here", read >> 20));
+            .engine(0, format!("{} MiB of the disk downloaded", read >> 20));
         Ok(())
     }
 

@@ -93,7 +93,7 @@ impl VmBackend<'_> {
         }
         let (scope, ask) = (&self.baker.scope, &self.baker.ask);
         let call = snapshots::grant(scope, name, LINK_SECONDS);
-        let granted = ask.run_to_completion("ask for a link to the copy of the disk", call, SHORT);
+        let granted = ask.run_to_completion("request a SAS URL for the disk snapshot", call, SHORT);
         let link = disks::link(granted.await?.as_ref());
         let link = link.ok().and_then(|link| SasUrl::new(link.expose()).ok());
         let (read, findings) = match link {
@@ -126,10 +126,10 @@ impl VmBackend<'_> {
                     .blocking("read-packages", reading)
                     .await?
             }
-            None => (Err("Azure gave no link to it".to_owned()), Vec::new()),
+            None => (Err("Azure returned no SAS URL".to_owned()), Vec::new()),
         };
         let call = snapshots::revoke(scope, name);
-        ask.run_to_completion("take the link back", call, SHORT)
+        ask.run_to_completion("revoke the SAS URL", call, SHORT)
             .await?;
         let last = u16::try_from(self.finished.len() - 1).unwrap_or(u16::MAX);
         let has_own_agent = self.bake.request.publish.agent.is_some();
@@ -143,7 +143,7 @@ impl VmBackend<'_> {
                 Ok(Some(bill))
             }
             Err(why) => {
-                self.log_step(last, format!("the image has no list of packages: {why}"));
+                self.log_step(last, format!("the image has no package list: {why}"));
                 Ok(None)
             }
         }

@@ -85,7 +85,7 @@ impl VmBackend<'_> {
         let resource = self
             .baker
             .ask
-            .get_optional("look for the copy of a disk", call)
+            .get_optional("look up a disk snapshot", call)
             .await?;
         Ok(resource.map(|resource: Value| {
             let state = resource.pointer("/properties/provisioningState");
@@ -130,7 +130,7 @@ impl VmBackend<'_> {
     ) -> Result<(), AttemptError> {
         let run = run_of(self.bake.attempt);
         let call = snapshots::get(&self.baker.scope, name);
-        let call = call.map_err(|problem| attempt_error("write down what is begun", &problem))?;
+        let call = call.map_err(|problem| attempt_error("write the cleanup record", &problem))?;
         let retention = self.baker.settings.keep.duration();
         let record = CleanupRecord {
             run: run.clone(),
@@ -140,7 +140,7 @@ impl VmBackend<'_> {
         };
         let intent = self.baker.cleanup_log.record_intent(name.as_str(), &record);
         intent.await.map_err(|err| {
-            AttemptError::errored(format!("write down what is begun on Azure: {err}"))
+            AttemptError::errored(format!("write the Azure cleanup record: {err}"))
         })?;
         let owner = &self.baker.cleanup_log.owner;
         let mut tags = owner.tagged(json!({RUN: run, KEY: key.to_string()}));

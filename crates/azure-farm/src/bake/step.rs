@@ -75,14 +75,14 @@ impl VmBackend<'_> {
                     evictions += 1;
                     self.log_step(
                         label.number,
-                        "the machine was taken away; the step begins again in another one",
+                        "the VM was evicted; restarting the step on a new VM",
                     );
                     self.vm.drop_machine().await?;
                     continue;
                 }
                 ScriptResult::Gone => {
                     return Err(AttemptError::errored(format!(
-                        "{label}: its machine was taken away {EVICTIONS_MAX} times; leave `spot` out"
+                        "{label}: its VM was evicted {EVICTIONS_MAX} times; remove `spot`"
                     )));
                 }
             };

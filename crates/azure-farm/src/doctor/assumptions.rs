@@ -56,7 +56,7 @@ impl AssumptionCheck<'_> {
                 name,
                 PreflightOutcome::Failed,
                 format!("could not be tested: {problem}"),
-                Some("correct the cause that the message names, and run the check again"),
+                Some("fix the reported cause, and run the check again"),
             ),
         }
     }

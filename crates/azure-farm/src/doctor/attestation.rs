@@ -49,6 +49,6 @@ pub(super) async fn check(
             return Some(finding(NAME, PreflightOutcome::Limited, text, Some(fix)));
         }
     }
-    let text = "this VM's attested documents are fresh and lead to a trusted root".to_owned();
+    let text = "this VM's attested documents are fresh and chain to a trusted root".to_owned();
     Some(finding(NAME, PreflightOutcome::Passed, text, None))
 }

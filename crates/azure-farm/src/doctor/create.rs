@@ -463,7 +463,7 @@ impl CheckRun<'_> {
         };
         let fix = result
             .is_err()
-            .then_some("correct the setting, quota or policy that the message names");
+            .then_some("correct the setting, quota or policy named in the error");
         self.findings.push(finding(name, outcome, text, fix));
         result.ok()
     }

@@ -191,14 +191,14 @@ impl FlexibleSet<'_> {
             return Err(ProviderError {
                 kind: ErrorKind::Conflict { current: Some(now) },
                 doing: describe_action(target, verb),
-                reason: "it changed since it was looked at".to_owned(),
+                reason: "it changed after it was read".to_owned(),
             });
         }
         let call = machine.claim(&target.operation_id, change);
         let call = call.ok_or_else(|| ProviderError {
             kind: ErrorKind::Transient,
             doing: describe_action(target, verb),
-            reason: "its network interface is not there yet".to_owned(),
+            reason: "its network interface does not exist yet".to_owned(),
         })?;
         self.write_interface(&target.set, machine, &call, describe_action(target, verb))
             .await
@@ -233,7 +233,7 @@ impl FlexibleSet<'_> {
         set: &ObservedSet,
         plan: &machine::MachineRequest<'_>,
     ) -> ProviderResult<FleetMachine> {
-        let doing = format!("make instance {} of set {}", plan.target.id, set.name);
+        let doing = format!("create instance {} of set {}", plan.target.id, set.name);
         let scope = &self.0.scope;
         let image = self.0.copy_id(plan.image, &set.region, &doing)?;
         let name = plan
@@ -298,7 +298,7 @@ impl FlexibleSet<'_> {
     }
 
     pub(super) async fn remove(&self, set: &ArmName, machine: &FleetMachine) -> ProviderResult<()> {
-        let doing = format!("delete machine {}", machine.name);
+        let doing = format!("delete VM {}", machine.name);
         let call = machines::delete(&self.0.scope, &machine.name);
         match self.0.start_operation(set.as_str(), &doing, call).await {
             Err(error) if error.kind == ErrorKind::NotFound => Ok(()),
@@ -359,14 +359,14 @@ impl BackEnd for FlexibleSet<'_> {
             return Err(ProviderError {
                 kind: ErrorKind::Conflict { current },
                 doing: describe_action(target, "create"),
-                reason: "it is there".to_owned(),
+                reason: "it already exists".to_owned(),
             });
         }
         if set.record.ended.contains(&order.mark()) {
             return Err(ProviderError {
                 kind: ErrorKind::Conflict { current: None },
                 doing: describe_action(target, "create"),
-                reason: "this operation has made it, and it was deleted since".to_owned(),
+                reason: "this operation created it, but it has since been deleted".to_owned(),
             });
         }
         let made = match self.create_machine(set, &order).await {

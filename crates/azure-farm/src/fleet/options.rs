@@ -69,7 +69,7 @@ impl ProviderInner {
             )));
         }
         let known = self.looks.set(wanted.name.as_str()).await;
-        let known = known.map_err(|problem| provider_error("look at the scale sets", &problem))?;
+        let known = known.map_err(|problem| provider_error("list the scale sets", &problem))?;
         let known = known.as_ref();
         if known.is_some_and(|set| self.owner.has_foreign_tag(&set.tags)) {
             return Err(wanted.permanent_error(format!(

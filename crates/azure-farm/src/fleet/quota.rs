@@ -148,7 +148,7 @@ fn compute_headroom(
         region: region.to_owned(),
         instances: u32::try_from(scarcest.free() / size.cores.max(1)).unwrap_or(u32::MAX),
         limit: format!(
-            "{} of {} are free of the limit `{}`, an instance takes {}",
+            "{} of {} are free in the quota `{}`, and an instance needs {}",
             scarcest.free(),
             scarcest.limit,
             scarcest.label,

@@ -66,7 +66,7 @@ impl SetTags {
     /// The desired settings for a set.
     pub(super) fn of(spec: &SetSpec) -> Result<SetTags, String> {
         let mut machines = spec.azure.clone().ok_or(
-            "the fleet does not say what its instances are: `azure: { size: ..., subnet: ... }`",
+            "the fleet does not define its instances; add `azure: { size: ..., subnet: ... }`",
         )?;
         if spec.region.is_none() {
             return Err("the set has no region".to_owned());
@@ -79,12 +79,12 @@ impl SetTags {
             .find(|text| text.len() > TAG_MAX)
         {
             return Err(format!(
-                "`{long}` does not fit a tag of {TAG_MAX} bytes, where the set keeps it"
+                "`{long}` does not fit in a scale set tag of {TAG_MAX} bytes"
             ));
         }
         if probe_tag(&spec.health.options).len() > TAG_MAX {
             return Err(format!(
-                "`host` and `headers` of the health check do not fit a tag of {TAG_MAX} bytes, where the set keeps them"
+                "`host` and `headers` of the health check do not fit in a scale set tag of {TAG_MAX} bytes"
             ));
         }
         let options = std::mem::take(&mut machines.options);

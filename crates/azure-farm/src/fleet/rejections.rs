@@ -89,7 +89,7 @@ impl ProviderInner {
             if problem.class != ErrorClass::Transient || earlier.repeats >= REPEATS_MAX {
                 return Err(into_final(problem));
             }
-            warn!(resource = call.target, error = %chain(&problem), "An Azure operation failed; repeating it.");
+            warn!(resource = call.target, error = %chain(&problem), "An Azure operation failed; retrying.");
             repeats = earlier.repeats + 1;
         }
         let begun = self.azure.begin(call, CALL).await?;

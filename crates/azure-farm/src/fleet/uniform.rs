@@ -124,7 +124,7 @@ pub(super) async fn put(
         None => {
             let first = wanted.first.clone().ok_or_else(|| {
                 wanted.permanent_error(
-                    "a uniform set begins with an image, and there is none yet".to_owned(),
+                    "a uniform scale set requires an image, and none exists yet".to_owned(),
                 )
             })?;
             let image = inner.copy_id(&first, &wanted.region, &doing)?;
@@ -208,7 +208,7 @@ impl UniformSet<'_> {
     pub(super) async fn members(&self, since: Duration) -> OperationReply {
         let members = self.inner.looks.members(&self.set.name, since).await;
         members.map_err(|problem| {
-            provider_error(format!("look at scale set {}", self.set.name), &problem)
+            provider_error(format!("read scale set {}", self.set.name), &problem)
         })
     }
 
@@ -524,7 +524,7 @@ impl UniformSet<'_> {
             Err(ProviderError {
                 kind: ErrorKind::Transient,
                 doing: describe_action(target, verb),
-                reason: "its scale set was being written, and that was broken off".to_owned(),
+                reason: "an update of its scale set was interrupted".to_owned(),
             })
         })
     }
@@ -614,7 +614,7 @@ impl UniformSet<'_> {
         line: Option<&str>,
     ) -> ProviderResult<()> {
         let (inner, set) = (self.inner, &members.set);
-        let doing = format!("write scale set {}", set.name);
+        let doing = format!("update scale set {}", set.name);
         let mut tags = set.tags.clone();
         set.record.write(&mut tags, &draft.table.ended);
         draft.table.write(&mut tags);
@@ -728,22 +728,22 @@ fn reply_to_all(errands: Vec<QueuedOperation>, say: impl Fn(&TableOperation) -> 
 
 fn rejection_error(pending: &TableOperation, refusal: RowRejection) -> ProviderError {
     let (kind, reason) = match refusal {
-        RowRejection::Absent => (ErrorKind::NotFound, "it is not there"),
+        RowRejection::Absent => (ErrorKind::NotFound, "it does not exist"),
         RowRejection::Changed(now) => (
             ErrorKind::Conflict { current: Some(now) },
-            "it is there already, or changed since it was looked at",
+            "it already exists, or changed after it was read",
         ),
         RowRejection::Ended => (
             ErrorKind::Conflict { current: None },
-            "this operation has made it, and it was deleted since",
+            "this operation created it, but it has since been deleted",
         ),
         RowRejection::Busy => (
             ErrorKind::Throttled { retry_after: BUSY },
-            "machines of its set are on their way to another image, or it is being made",
+            "its scale set is being created, or has VMs that are moving to another image",
         ),
         RowRejection::Full => (
             ErrorKind::Permanent,
-            "a uniform scale set cannot have so many instances",
+            "a uniform scale set cannot have this many instances",
         ),
     };
     ProviderError {

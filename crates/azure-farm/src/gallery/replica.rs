@@ -21,7 +21,7 @@ impl PublishJob<'_> {
         let call = self.new_version(&source);
         self.copies
             .ask
-            .start("make the gallery version", call)
+            .start("create the gallery version", call)
             .await
     }
 
@@ -49,7 +49,7 @@ impl PublishJob<'_> {
         if !self.version_exists().await? {
             let source = self.prepare_source(traits).await?;
             let (ask, call) = (&self.copies.ask, self.new_version(&source));
-            ask.run_to_completion("make the gallery version", call, LONG)
+            ask.run_to_completion("create the gallery version", call, LONG)
                 .await?;
         }
         self.wait_until_usable().await
@@ -72,7 +72,7 @@ impl PublishJob<'_> {
                         _ => String::new(),
                     };
                     self.log_line(format!(
-                        "the gallery version is in the state {state}{details}; making it again"
+                        "the gallery version is in the state {state}{details}; recreating it"
                     ));
                     return Ok(false);
                 }
@@ -81,7 +81,7 @@ impl PublishJob<'_> {
         }
         let minutes = LONG.as_secs() / 60;
         Err(AttemptError::errored(format!(
-            "Azure has not made the gallery version in {minutes} minutes"
+            "Azure did not create the gallery version within {minutes} minutes"
         )))
     }
 
@@ -96,7 +96,7 @@ impl PublishJob<'_> {
             true => self.ensure_image(&self.disk, traits, None).await?,
             false => self.source_id(),
         };
-        self.log_line("make the full replica; Azure takes six to thirteen minutes");
+        self.log_line("create the full replica; Azure takes six to thirteen minutes");
         Ok(source)
     }
 
@@ -136,7 +136,7 @@ impl PublishJob<'_> {
             let version = self
                 .copies
                 .ask
-                .get_optional("read how far the copy is", call)
+                .get_optional("read the replication status", call)
                 .await?;
             let copies = galleries::copies(&version.unwrap_or_default());
             let state = match copies.get(&self.region) {
@@ -152,7 +152,7 @@ impl PublishJob<'_> {
                     return Err(AttemptError::errored(why));
                 }
                 Some(state) => format!("{state:?}"),
-                None => "not told yet".to_owned(),
+                None => "not reported yet".to_owned(),
             };
             if clock.monotonic() >= end {
                 let why = format!("the copy in {} is not usable: {state}", self.region);

@@ -29,13 +29,13 @@ impl PublishJob<'_> {
                 let call = self.new_disk(size);
                 self.copies
                     .ask
-                    .run_expecting("make a disk for the upload", call, DISK_TIME, SHORT)
+                    .run_expecting("create a disk for the upload", call, DISK_TIME, SHORT)
                     .await?;
                 self.grant().await?
             }
         };
         let link = disks::link(granted.as_ref());
-        let link = link.map_err(|problem| attempt_error("read the link to the disk", &problem))?;
+        let link = link.map_err(|problem| attempt_error("parse the disk's SAS URL", &problem))?;
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         let options = UploadOptions::default();
         let sent = upload(&self.copies.storage, &link, &source, options).await;
@@ -43,7 +43,7 @@ impl PublishJob<'_> {
             sent.map_err(|err| AttemptError::errored(format!("upload the disk: {}", chain(&err))))?;
         let mib = |bytes: u64| bytes >> 20;
         self.log_line(format!(
-            "{} MiB uploaded in {} parts, {} MiB were there",
+            "{} MiB uploaded in {} parts, {} MiB already present",
             mib(sent.bytes),
             sent.parts,
             mib(sent.kept)
@@ -51,7 +51,7 @@ impl PublishJob<'_> {
         let call = disks::revoke(&self.copies.scope, &self.disk);
         self.copies
             .ask
-            .run_expecting("end the upload", call, DISK_TIME, SHORT)
+            .run_expecting("finish the upload", call, DISK_TIME, SHORT)
             .await
             .map(drop)
     }
@@ -65,7 +65,7 @@ impl PublishJob<'_> {
         );
         self.copies
             .ask
-            .run_expecting("ask for a link to the disk", call, DISK_TIME, SHORT)
+            .run_expecting("request a SAS URL for the disk", call, DISK_TIME, SHORT)
             .await
     }
 
@@ -94,7 +94,7 @@ impl PublishJob<'_> {
         let call = disks::revoke(scope, &self.disk);
         self.copies
             .ask
-            .run_to_completion("end the upload of an earlier attempt", call, SHORT)
+            .run_to_completion("finish the upload of an earlier attempt", call, SHORT)
             .await?;
         let call = disks::delete(scope, &self.disk);
         self.copies

@@ -127,7 +127,7 @@ impl SecurityGroups {
             && self.bodies.is_empty()
         {
             return Some((
-                "a public load balancer admits nothing without a network security group, and neither the subnet nor the instances have one".to_owned(),
+                "a public load balancer accepts no traffic without a network security group, and neither the subnet nor the instances have one".to_owned(),
                 format!("set {GROUP_KEY} to a group that allows port {port} from Internet, or attach one to the subnet"),
             ));
         }

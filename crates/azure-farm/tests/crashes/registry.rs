@@ -55,5 +55,5 @@ async fn a_registry_login_renews_its_token_and_needs_tls() {
         .registry_login(&plain)
         .await
         .expect_err("no TLS");
-    assert!(format!("{error:?}").contains("is not https"), "{error:?}");
+    assert!(format!("{error:?}").contains("must use https"), "{error:?}");
 }

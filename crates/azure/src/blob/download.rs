@@ -25,7 +25,7 @@ const GAP: u64 = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum BlobDownloadError {
     /// The blob service rejected a request.
-    #[error("cannot read the disk's bytes")]
+    #[error("cannot read the disk's contents")]
     Refused(#[from] AzureError),
     /// The file cannot be written.
     #[error("write the disk to a file")]

@@ -119,18 +119,17 @@ pub(super) async fn list(
         if marker.is_none() {
             let size = reply.headers.get("x-ms-blob-content-length");
             let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
-            let size =
-                size.ok_or_else(|| unreadable("a list of pages of a blob without a size"))?;
+            let size = size.ok_or_else(|| unreadable("a page list without the blob's size"))?;
             return Ok((normalize_spans(found), size));
         }
     }
-    Err(unreadable("a list of pages that does not end"))
+    Err(unreadable("a page list that does not end"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.
 fn read_list(body: &str, found: &mut Vec<ByteSpan>) -> Result<Option<String>, AzureError> {
     if !body.contains("<PageList") {
-        return Err(unreadable("a list of pages that is none"));
+        return Err(unreadable("an invalid page list"));
     }
     let between = |text: &str, name: &str| {
         let inside = text.split_once(&format!("<{name}>"))?.1;
@@ -143,7 +142,7 @@ fn read_list(body: &str, found: &mut Vec<ByteSpan>) -> Result<Option<String>, Az
                 let until = last + 1;
                 found.push(ByteSpan { from, until });
             }
-            _ => return Err(unreadable("a range of pages without an end")),
+            _ => return Err(unreadable("a page range without an end")),
         }
     }
     Ok(between(body, "NextMarker").filter(|marker| !marker.is_empty()))
@@ -169,7 +168,7 @@ pub async fn read_range(
     let reply = storage.send(&request, within).await?;
     match reply.body.len() as u64 == span.len() {
         true => Ok(reply.body),
-        false => Err(unreadable("a range of another length than was asked for")),
+        false => Err(unreadable("a range whose length differs from the request")),
     }
 }
 

@@ -23,13 +23,13 @@ impl fmt::Debug for SasUrl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// Not a valid URL.
-    #[error("the link to a blob is not an address")]
+    #[error("the blob's SAS URL is not a valid URL")]
     Address,
     /// The URL has no signature.
-    #[error("the link to a blob has no signature: it has to end with ?sv=...&sig=...")]
+    #[error("the blob's SAS URL has no signature: it must end with ?sv=...&sig=...")]
     Unsigned,
     /// The URL does not use TLS.
-    #[error("the link to a blob is not https: its signature would be seen on the way")]
+    #[error("the blob's SAS URL does not use https, which would expose its signature")]
     Clear,
 }
 

@@ -67,7 +67,7 @@ pub struct UploadStats {
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
     /// The image's size is not a whole number of pages.
-    #[error("an image of {size} bytes is not one of pages of 512 bytes with a footer")]
+    #[error("an image of {size} bytes does not consist of 512-byte pages and a footer")]
     Size {
         /// Its size.
         size: u64,
@@ -99,7 +99,7 @@ pub enum UploadError {
     },
     /// The blob has pages that this upload did not write: another image was uploaded to it.
     #[error(
-        "the blob has bytes from {from} to {until} that are not of this image: upload to a new disk"
+        "the blob has bytes from {from} to {until} that do not belong to this image: upload to a new disk"
     )]
     Foreign {
         /// The start offset, inclusive.
@@ -108,7 +108,7 @@ pub enum UploadError {
         until: u64,
     },
     /// The blob's content differs from the image.
-    #[error("the blob's bytes from {from} to {until} are not those of the image")]
+    #[error("the blob's bytes from {from} to {until} do not match the image")]
     Different {
         /// The start offset, inclusive.
         from: u64,

@@ -120,7 +120,7 @@ pub fn link(granted: Option<&Value>) -> Result<Secret<String>, AzureError> {
             AzureError::ours(
                 ErrorClass::Permanent,
                 ours::UNREADABLE,
-                "access was granted without a link",
+                "access was granted without a SAS URL",
             )
         })
 }

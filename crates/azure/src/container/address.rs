@@ -20,7 +20,7 @@ pub enum ContainerUrlError {
     )]
     Secret,
     /// It does not use TLS.
-    #[error("the URL is not https, and credentials go there")]
+    #[error("the URL must use https because it receives credentials")]
     Clear,
     /// Its host is not a storage account.
     #[error(

@@ -46,7 +46,7 @@ pub enum TokenFetchError {
         why: String,
     },
     /// The service rejected the request.
-    #[error("{service} gives no token for {audience}: {problem}. {hint}")]
+    #[error("{service} issued no token for {audience}: {problem}. {hint}")]
     Refused {
         /// The service that was called.
         service: &'static str,
@@ -58,7 +58,7 @@ pub enum TokenFetchError {
         hint: &'static str,
     },
     /// The service is unreachable or malfunctioning.
-    #[error("{service} cannot be asked for a token: {problem}. {hint}")]
+    #[error("cannot request a token from {service}: {problem}. {hint}")]
     Unreachable {
         /// The service that was called.
         service: &'static str,
@@ -96,14 +96,14 @@ struct TokenService {
 
 const METADATA: TokenService = TokenService {
     name: "the metadata service",
-    refused: "Give the machine a managed identity, or name the one that it has",
-    unreachable: "Managed identities work on Azure's machines only; elsewhere use workload-identity or client-secret",
+    refused: "Assign a managed identity to the VM, or specify the one that it has",
+    unreachable: "Managed identities work only on Azure VMs; elsewhere use workload-identity or client-secret",
 };
 
 const DIRECTORY: TokenService = TokenService {
     name: "the directory",
-    refused: "Look at tenant, client_id and the secret or the federated credential of the application",
-    unreachable: "Look at the cloud's authority and at the way out of this network",
+    refused: "Check tenant, client_id and the secret or the federated credential of the application",
+    unreachable: "Check the cloud's authority and this network's outbound access",
 };
 
 /// Retries until a token is issued or the caller's timeout, at most a minute, expires.
@@ -159,7 +159,7 @@ pub async fn fetch(
         problem: AzureError::ours(
             ErrorClass::Permanent,
             crate::problem::ours::UNREADABLE,
-            "the answer has no access_token",
+            "the response has no access_token",
         ),
         hint: service.unreachable,
     })
@@ -213,7 +213,7 @@ async fn request_token(
                 hint: service.unreachable,
             });
         };
-        debug!(service = service.name, %problem, ?pause, "No token yet; will ask again.");
+        debug!(service = service.name, %problem, ?pause, "No token yet; will retry.");
         means.clock.sleep(pause).await;
     }
 }
