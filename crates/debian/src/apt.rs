@@ -38,7 +38,7 @@ pub struct AptFile {
 
 /// Unusable output from `apt-get --print-uris`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("read what apt asks for: `{line}` {why}")]
+#[error("parse apt's download list: `{line}` {why}")]
 pub struct AptAnswer {
     line: String,
     why: &'static str,
@@ -61,14 +61,14 @@ pub fn parse_print_uris(text: &str) -> Result<Vec<AptFile>, AptAnswer> {
             .ok_or_else(|| wrong("has no address"))?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
         let [name, size, digest] = fields[..] else {
-            return Err(wrong("has not three fields behind the address"));
+            return Err(wrong("does not have three fields after the URL"));
         };
         let sha256 = digest
             .strip_prefix("SHA256:")
             .filter(|digits| digits.len() == 64 && digits.bytes().all(|b| b.is_ascii_hexdigit()))
             .ok_or_else(|| wrong("has no SHA-256"))?;
         if name.contains('/') || name.starts_with('.') {
-            return Err(wrong("has a path for a name"));
+            return Err(wrong("has a path instead of a file name"));
         }
         let at = address
             .find("/pool/")

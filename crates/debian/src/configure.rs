@@ -79,14 +79,14 @@ pub enum ConfigureError {
     Confine(#[from] ConfineError),
     #[error(transparent)]
     Database(#[from] DatabaseError),
-    #[error("configure the base system: {what} ended with status {status}:\n{output}")]
+    #[error("configure the base system: {what} exited with status {status}:\n{output}")]
     Failed {
         what: &'static str,
         status: i32,
         output: String,
     },
     #[error(
-        "configure the base system: the preinst script of {package} ended with status {status}; \
+        "configure the base system: the preinst script of {package} exited with status {status}; \
          try installing that package in a `packages` step. It printed{}",
         if output.is_empty() { " nothing".to_owned() } else { format!(":\n{output}") }
     )]

@@ -350,7 +350,7 @@ impl CachingFetcher {
         if found != digits {
             return Err(FetchError::OtherContent {
                 url: url.to_owned(),
-                said: format!("is {found}, but the pipeline says {digits}"),
+                said: format!("is {found}, but the pipeline specifies {digits}"),
             });
         }
         partial.persist(&path).map_err(|error| store(error.error))?;
@@ -489,7 +489,10 @@ impl CachingFetcher {
             let response = self.get(&wanted.url, &[(header::RANGE, range.as_deref())])?;
             if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
                 file.set_len(0).map_err(store)?;
-                return Err(unreachable(&wanted.url, &"the server refused to continue"));
+                return Err(unreachable(
+                    &wanted.url,
+                    &"the server refused to resume the download",
+                ));
             }
             let mut body = require_success(&wanted.url, response)?;
             if body.status() != StatusCode::PARTIAL_CONTENT && have > 0 {

@@ -188,7 +188,7 @@ impl<'a> BootstrapJob<'a> {
         };
         match attempt(max_age) {
             Err(AptArchiveError::Fetch(error)) if error.is_replaced() => {
-                tracing::info!(%error, "The archive seems to be in an update; will ask again.");
+                tracing::info!(%error, "The archive appears to be updating; will retry.");
                 attempt(Duration::ZERO)
             }
             other => other,
@@ -203,7 +203,7 @@ impl<'a> BootstrapJob<'a> {
     ) -> Result<T, BaseError> {
         match work(self.context.index_max_age) {
             Err(BaseError::Fetch(error)) if error.is_replaced() => {
-                tracing::info!(%error, "The archive has replaced a package; will ask for its index.");
+                tracing::info!(%error, "The archive has replaced a package; will fetch its index again.");
                 work(Duration::ZERO)
             }
             other => other,

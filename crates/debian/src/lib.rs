@@ -182,14 +182,14 @@ pub struct UnpackedBase {
 /// A base cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub enum BaseError {
-    #[error("make a base of `{name}`: the engine knows {known}")]
+    #[error("build a base from `{name}`: the engine supports {known}")]
     Distribution { name: String, known: String },
-    #[error("make a base for {wanted}: this worker runs {native} programs only")]
+    #[error("build a base for {wanted}: this worker runs {native} programs only")]
     Architecture {
         wanted: String,
         native: &'static str,
     },
-    #[error("make a base of {distribution}: it has no kernel package for {architecture}")]
+    #[error("build a base from {distribution}: it has no kernel package for {architecture}")]
     Kernel {
         distribution: &'static str,
         architecture: String,
@@ -208,13 +208,13 @@ pub enum BaseError {
     Configure(#[from] ConfigureError),
     #[error(transparent)]
     Lists(#[from] lists::ListsError),
-    #[error("make the root folder {path}")]
+    #[error("create the root directory {path}")]
     Root {
         path: Utf8PathBuf,
         #[source]
         source: std::io::Error,
     },
-    #[error("make the base: the work was cancelled")]
+    #[error("build the base: the work was cancelled")]
     Cancelled,
 }
 
@@ -286,7 +286,7 @@ pub async fn configure(
 fn remove_unfinished(folder: &Utf8Path) {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            tracing::warn!(%folder, %error, "An unfinished folder could not be removed.");
+            tracing::warn!(%folder, %error, "An unfinished directory could not be removed.");
         }
         _ => {}
     }

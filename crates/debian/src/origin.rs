@@ -53,7 +53,7 @@ pub fn choose(
         match (own, release) {
             (Some(own), Ok(Some(release))) if declared_origin(&release) != own.maker => {
                 selection.unused.push(format!(
-                    "{place}: they are of {} and not of {}; name the archive under [[bake.mirrors]] to have them",
+                    "{place}: they are from {}, not {}; list the archive under [[bake.mirrors]] to use them",
                     declared_origin(&release),
                     own.maker
                 ));

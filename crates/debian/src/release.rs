@@ -43,7 +43,9 @@ pub enum ReleaseError {
     Expired { url: String, valid_until: String },
     #[error("use {url}: it is dated {date}, in the future; check the clock of this machine")]
     Future { url: String, date: String },
-    #[error("use {url}: it is for suite {found}, not {expected}; the mirror is not what it says")]
+    #[error(
+        "use {url}: it is for suite {found}, not {expected}; the mirror serves the wrong release file"
+    )]
     OtherSuite {
         url: String,
         expected: String,
@@ -395,7 +397,8 @@ fn read(
     let seconds = |key: &str| -> Result<Option<i64>, ReleaseError> {
         field(key)
             .map(|value| {
-                parse_date(value).ok_or_else(|| malformed(format!("`{key}: {value}` is no date")))
+                parse_date(value)
+                    .ok_or_else(|| malformed(format!("`{key}: {value}` is not a date")))
             })
             .transpose()
     };

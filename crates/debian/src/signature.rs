@@ -19,8 +19,8 @@ use super::source::ArchiveKeyring;
 #[derive(Debug, thiserror::Error)]
 pub enum SignatureError {
     #[error(
-        "check the signature of {what}: the program `gpgv` is not installed; \
-         `apt-get install gpgv` brings it"
+        "check the signature of {what}: the program `gpgv` is not installed; install it with \
+         `apt-get install gpgv`"
     )]
     NoGpgv { what: String },
     #[error("check the signature of {what}: {path}")]
@@ -33,8 +33,8 @@ pub enum SignatureError {
     #[error("check the signature of {what}: the keyring {keyring} is not an OpenPGP keyring")]
     Keyring { what: String, keyring: String },
     #[error(
-        "trust {what}: it is not signed by any key of {keyring} ({detail}). Either the archive \
-         was tampered with, or the keyring is not the one of this archive"
+        "trust {what}: it is not signed by any key of {keyring} ({detail}). Either the archive was \
+         tampered with, or the keyring does not belong to this archive"
     )]
     Untrusted {
         what: String,
@@ -99,7 +99,7 @@ impl<'a> GpgHome<'a> {
             .tempdir()
             .map_err(|source| SignatureError::Io {
                 what: what.to_owned(),
-                path: "make a temporary folder".to_owned(),
+                path: "create a temporary directory".to_owned(),
                 source,
             })?;
         Ok(Self { folder, what })

@@ -45,7 +45,7 @@ pub enum SolveError {
         other: String,
         rule: String,
     },
-    #[error("the archives have no essential packages; is this a whole suite?")]
+    #[error("the archives have no essential packages; is this a complete suite?")]
     NoEssential,
 }
 
@@ -246,7 +246,7 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
     fn explain_unavailable(&self, wanted: &PackageDependency<'_>) -> String {
         match self.packages.candidate(wanted.name) {
             Some(real) if self.barred.contains(real.name) => {
-                format!("{} cannot be installed beside the rest", real.name)
+                format!("{} cannot be installed with the other packages", real.name)
             }
             Some(real) => {
                 format!(

@@ -101,10 +101,10 @@ pub struct SuiteQuery<'a> {
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     #[error(
-        "find packages for suite {suite} ({architecture}): nothing says where to fetch them. \
-         Write `mirror: {{ url: ..., keyring: ... }}` under `bake:` in the pipeline, or a \
-         `[[bake.mirrors]]` entry with `suites = [\"{suite}\"]` in the worker's configuration, \
-         or give this machine an apt source for {suite} under {apt_root}"
+        "find packages for suite {suite} ({architecture}): no package source is configured. Add \
+         `mirror: {{ url: ..., keyring: ... }}` under `bake:` in the pipeline, or a \
+         `[[bake.mirrors]]` entry with `suites = [\"{suite}\"]` in the worker's configuration, or \
+         give this machine an apt source for {suite} under {apt_root}"
     )]
     Nowhere {
         suite: String,
@@ -113,7 +113,7 @@ pub enum SourceError {
     },
     #[error(
         "find packages for suite {suite}: {named_by} has no keyring to check its signature with. \
-         Name one (`keyring:` in the pipeline or worker configuration, `Signed-By:` in an apt \
+         Specify one (`keyring:` in the pipeline or worker configuration, `Signed-By:` in an apt \
          source)"
     )]
     NoKeyring { suite: String, named_by: String },

@@ -34,13 +34,13 @@ pub enum DebUnpackError {
         #[source]
         source: std::io::Error,
     },
-    #[error("unpack {package}: the entry `{path}` {problem}; the package is refused")]
+    #[error("unpack {package}: the entry `{path}` {problem}; the package was rejected")]
     Refused {
         package: String,
         path: String,
         problem: &'static str,
     },
-    #[error("unpack {package}: /{path} is in {other}, too, and neither replaces the other")]
+    #[error("unpack {package}: /{path} is also in {other}, and neither replaces the other")]
     Overlap {
         package: String,
         other: String,
@@ -385,7 +385,7 @@ impl UnpackJob<'_> {
             _ => Err(DebUnpackError::Refused {
                 package: source.name.clone(),
                 path: String::from_utf8_lossy(&path).into_owned(),
-                problem: "is neither a file, a folder nor a link",
+                problem: "is not a file, directory or link",
             }),
         }
     }
@@ -519,7 +519,7 @@ fn clean(raw: &[u8]) -> Result<Vec<u8>, &'static str> {
     for part in raw.split(|byte| *byte == b'/') {
         match part {
             b"" | b"." => {}
-            b".." => return Err("leads out of its folder"),
+            b".." => return Err("points outside its directory"),
             part if part.contains(&0) || part.contains(&b'\n') => {
                 return Err("has a control character in its name");
             }

@@ -429,7 +429,7 @@ impl LruCache {
 fn remove_all(gone: &[Utf8PathBuf]) {
     for path in gone {
         if let Err(err) = remove(path) {
-            warn!(%path, error = %err, "Could not be removed; the worker's next start tries again.");
+            warn!(%path, error = %err, "Cannot remove a cache entry; will retry at the worker's next start.");
         }
     }
 }
@@ -441,7 +441,7 @@ fn hide(path: &Utf8Path) -> Option<Utf8PathBuf> {
         Ok(hidden) => Some(hidden),
         Err(err) if err.kind() == io::ErrorKind::NotFound => None,
         Err(err) => {
-            warn!(%path, error = %err, "Could not be taken out of the cache.");
+            warn!(%path, error = %err, "Cannot evict a cache entry.");
             None
         }
     }

@@ -34,7 +34,7 @@ pub fn copy_with_holes(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
                 Ok(0) => {
                     return Err(io::Error::new(
                         io::ErrorKind::UnexpectedEof,
-                        "the file became shorter",
+                        "the file was truncated",
                     ));
                 }
                 Ok(_) => {}

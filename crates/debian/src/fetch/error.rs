@@ -13,14 +13,14 @@ pub enum FetchError {
         reason: String,
         attempts: u32,
     },
-    #[error("fetch {}: the server answered {status}{}", redact(.url), suffix(.explanation.as_deref()))]
+    #[error("fetch {}: the server responded with {status}{}", redact(.url), suffix(.explanation.as_deref()))]
     Status {
         url: String,
         status: u16,
         /// The server's own words.
         explanation: Option<String>,
     },
-    #[error("fetch {}: it is longer than the {limit} bytes that it may have", redact(.url))]
+    #[error("fetch {}: it exceeds the limit of {limit} bytes", redact(.url))]
     TooLong { url: String, limit: u64 },
     #[error(
         "fetch {}: its SHA-256 is {found}, but the signed index says {expected}; the mirror is \
@@ -31,7 +31,7 @@ pub enum FetchError {
         expected: String,
         found: String,
     },
-    #[error("fetch {}: its checksum {said}; if the file was meant to change, write the new one", redact(.url))]
+    #[error("fetch {}: its checksum {said}; if the file was meant to change, update the checksum", redact(.url))]
     OtherContent {
         url: String,
         /// The actual and expected values.
@@ -104,7 +104,9 @@ mod tests {
         let error = fetcher.fetch_small(&format!("http://ada:hunter2@{address}/a"), 9, None);
         assert_eq!(
             error.unwrap_err().to_string(),
-            format!("fetch http://***@{address}/a: the server answered 403: Subscription expired.")
+            format!(
+                "fetch http://***@{address}/a: the server responded with 403: Subscription expired."
+            )
         );
     }
 }

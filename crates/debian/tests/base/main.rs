@@ -360,7 +360,7 @@ async fn a_package_that_leaves_its_root_is_refused(bench: &Bench) -> Result<()> 
             .await
             .unwrap_err();
         ensure!(
-            error.to_string().contains("the package is refused"),
+            error.to_string().contains("the package was rejected"),
             "{error:?}"
         );
     }
@@ -482,7 +482,7 @@ async fn vendor_archives_in_apt_sources_are_used_only_for_missing_packages(
         .server
         .fault("/vendor/dists/noble/InRelease", Fault::Status(500));
     let (_, notes) = asked("down", &["own", "vendor"], &[], &[]).await?;
-    ensure!(notes.contains("the server answered 500"), "{notes}");
+    ensure!(notes.contains("the server responded with 500"), "{notes}");
     bench.server.clear();
 
     let (version, notes) = asked("named", &["own"], &["vendor"], &["agent"]).await?;
@@ -672,7 +672,7 @@ async fn a_preinst_script_finds_its_pre_dependencies_configured(bench: &Bench) -
     let built = bench.build(&request, "ordered-broken").await;
     let error = built.err().context("it was configured")?.to_string();
     ensure!(
-        error.contains("of broken ended with status 3") && error.ends_with("out of luck"),
+        error.contains("of broken exited with status 3") && error.ends_with("out of luck"),
         "{error}"
     );
     Ok(())

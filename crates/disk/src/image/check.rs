@@ -34,7 +34,9 @@ pub enum CheckError {
         #[source]
         err: io::Error,
     },
-    #[error("{path} is no good disk: {what}; it is a cache, remove it and bake again")]
+    #[error(
+        "{path} is not a valid disk: {what}; it is only a cached copy, so remove it and bake again"
+    )]
     Bad { path: Utf8PathBuf, what: String },
     #[error(transparent)]
     Tool(#[from] ToolError),
@@ -56,7 +58,7 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
     if has_footer {
         vhd::check_footer(&file, len).map_err(bad)?;
     } else if len == 0 || len % MIB != 0 {
-        return Err(bad(format!("it has {len} bytes, not whole MiB")));
+        return Err(bad(format!("it has {len} bytes, not a multiple of 1 MiB")));
     }
     let disk = if has_footer {
         len - vhd::FOOTER_BYTES
@@ -72,9 +74,7 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
         let found = partitions.iter().find(|partition| partition.is(kind));
         let found = found.ok_or_else(|| bad(format!("it has no {name} partition")))?;
         if found.start % MIB != 0 {
-            return Err(bad(format!(
-                "its {name} partition does not start at a whole MiB"
-            )));
+            return Err(bad(format!("its {name} partition is not aligned to 1 MiB")));
         }
         Ok(found)
     };

@@ -113,28 +113,28 @@ pub enum DiskError {
         "the image has no kernel (/boot/vmlinuz-*); add one to `bake.packages`, such as linux-image-cloud-amd64, and do not remove it in a step"
     )]
     NoKernel,
-    #[error("a root partition of {bytes} bytes cannot be made; give it whole MiB and at least {}", MIN_ROOT_BYTES / MIB)]
+    #[error("a root partition of {bytes} bytes cannot be created; use a multiple of 1 MiB and at least {}", MIN_ROOT_BYTES / MIB)]
     RootSize { bytes: u64 },
     #[error(
-        "the kernel, its modules and the loader need {need} bytes, the boot partition of this image has {have}; change the base so that the disk is rebuilt"
+        "the kernel, its modules and the loader need {need} bytes, but the boot partition of this image has {have}; change the base so that the disk is rebuilt"
     )]
     BootPartition { need: u64, have: u64 },
     #[error(
-        "/{path} is on a partition of its own, which is mounted on /{folder}: a step can change the root of a base disk only"
+        "/{path} is on a partition of its own, which is mounted on /{folder}: a step can change only the root partition of a base disk"
     )]
     Apart { path: String, folder: String },
     #[error(
-        "the root file system that the base disk brings along has {mib} MiB and is full; make it larger in the base disk"
+        "the root file system of the base disk has {mib} MiB and is full; enlarge it in the base disk"
     )]
     KeptFull { mib: u64 },
     #[error(
-        "the kernel's command line has {bytes} bytes, and the kernel takes {}; shorten `bake.disk.kernelArgs` or the image's GRUB settings",
+        "the kernel's command line has {bytes} bytes, but the limit is {}; shorten `bake.disk.kernelArgs` or the image's GRUB settings",
         command_line::BYTES_MAX
     )]
     CommandLine { bytes: usize },
-    #[error("make the initrd")]
+    #[error("build the initrd")]
     Initrd(#[from] InitrdError),
-    #[error("make a boot loader from {stub}")]
+    #[error("build a boot loader from {stub}")]
     Uki {
         stub: Utf8PathBuf,
         #[source]
@@ -394,7 +394,7 @@ impl LayerChain {
     fn new(layers: &[UnpackedLayer], options: &DiskOptions) -> Result<Self, DiskError> {
         let key = layers.first().ok_or(DiskError::NoLayers)?.key;
         let root_uuid = defaults::root_uuid(key);
-        let place = Utf8Path::new("the temporary folder");
+        let place = Utf8Path::new("the temporary directory");
         let folder = tempfile::tempdir().map_err(io_at("make", place))?;
         let root = Utf8Path::from_path(folder.path())
             .ok_or_else(|| io_at("use", place)(io::Error::other("its name is not UTF-8")))?;

@@ -157,7 +157,7 @@ fn run_script(
     let folder = tempfile::tempdir().map_err(Ext4Error::Write)?;
     let scratch = Utf8Path::from_path(folder.path()).ok_or_else(|| {
         Ext4Error::Write(std::io::Error::other(
-            "the temporary folder's name is not UTF-8",
+            "the temporary directory's name is not UTF-8",
         ))
     })?;
     let script = DebugfsScript::new(scratch, root).build(changes, index)?;

@@ -213,7 +213,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
         return Err("the GPT header's checksum is wrong".to_owned());
     }
     if u64_at(&header, 24) != own {
-        return Err("the GPT header says it lies elsewhere".to_owned());
+        return Err("the GPT header records a different location".to_owned());
     }
     let mut array = vec![0; (ENTRIES * ENTRY_BYTES) as usize];
     disk.fill(&mut array, u64_at(&header, 72) * SECTOR)
@@ -229,7 +229,9 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
     {
         let (start, end) = (u64_at(entry, 32), u64_at(entry, 40));
         if start < first || end < start || end > last {
-            return Err(format!("the partition at sector {start} leaves the disk"));
+            return Err(format!(
+                "the partition at sector {start} extends past the end of the disk"
+            ));
         }
         let kind = entry[..16].try_into().expect("sixteen bytes");
         found.push(GptEntry {

@@ -102,7 +102,7 @@ pub fn check_imported(path: &Utf8Path, kept: &ImportedLayout) -> Result<CheckedD
     let file = File::open(path).map_err(io)?;
     let len = file.metadata().map_err(io)?.len();
     if len == 0 || len % MIB != 0 {
-        return Err(bad(format!("it has {len} bytes, not whole MiB")));
+        return Err(bad(format!("it has {len} bytes, not a multiple of 1 MiB")));
     }
     // A legacy partition table has no checksums.
     if let Ok(partitions) = gpt::read(&file, len, false)

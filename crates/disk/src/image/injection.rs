@@ -28,7 +28,7 @@ pub fn inject_files(
     checked: &CheckedDisk,
     files: &[InjectedFile<'_>],
 ) -> Result<(), DiskError> {
-    let place = Utf8Path::new("the temporary folder");
+    let place = Utf8Path::new("the temporary directory");
     let folder = tempfile::tempdir().map_err(io_at("make", place))?;
     let root = Utf8Path::from_path(folder.path())
         .ok_or_else(|| io_at("use", place)(std::io::Error::other("its name is not UTF-8")))?;

@@ -34,7 +34,7 @@ pub fn write_qcow2(raw: &File, len: u64, out: &File) -> io::Result<()> {
     if tables > ENTRIES {
         return Err(io::Error::new(
             io::ErrorKind::FileTooLarge,
-            "a qcow2 file of ours holds at most 4 TiB",
+            "the qcow2 writer supports at most 4 TiB",
         ));
     }
     let mut next = LEVEL_2 + tables;

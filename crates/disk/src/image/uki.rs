@@ -12,13 +12,13 @@ pub struct UkiSection<'a> {
 /// Why the sections could not be added to a stub, or why a file is not a unified image.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UkiError {
-    #[error("it is no 64-bit PE program ({0})")]
+    #[error("it is not a 64-bit PE program ({0})")]
     NotPe(&'static str),
     #[error("its header has no room for {0} more sections; use another stub")]
     NoRoom(usize),
     #[error("section {0} is larger than a PE file can hold")]
     TooLarge(String),
-    #[error("section {0} overlaps another or leaves the file")]
+    #[error("section {0} overlaps another or extends past the end of the file")]
     Overlap(String),
 }
 
@@ -54,7 +54,7 @@ fn half(bytes: &[u8], at: usize) -> Option<usize> {
 
 fn header(pe: &[u8]) -> Result<PeHeader, UkiError> {
     if pe.get(..2) != Some(b"MZ") {
-        return Err(UkiError::NotPe("no MZ at its start"));
+        return Err(UkiError::NotPe("no MZ signature"));
     }
     let at = word(pe, 0x3c).ok_or(UkiError::NotPe("cut off"))? as usize;
     if pe.get(at..at + 4) != Some(b"PE\0\0") {

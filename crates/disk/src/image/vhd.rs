@@ -16,7 +16,9 @@ const COOKIE: &[u8; 8] = b"conectix";
 /// Why a disk could not be converted to a VHD.
 #[derive(Debug, thiserror::Error)]
 pub enum VhdError {
-    #[error("{path} has {len} bytes; a VHD needs whole MiB, make the disk a multiple of 1048576")]
+    #[error(
+        "{path} has {len} bytes; a VHD requires a multiple of 1 MiB (1048576 bytes), so resize the disk"
+    )]
     NotAligned { path: Utf8PathBuf, len: u64 },
     #[error("write {path}")]
     Io {
@@ -61,7 +63,7 @@ pub(super) fn check_footer(file: &File, file_len: u64) -> Result<(), String> {
     if u64::from_be_bytes(footer[48..56].try_into().expect("eight bytes")) != len
         || !len.is_multiple_of(vhd::ALIGNMENT)
     {
-        return Err("the VHD footer states another size".to_owned());
+        return Err("the VHD footer records a different size".to_owned());
     }
     Ok(())
 }

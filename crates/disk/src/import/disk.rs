@@ -134,7 +134,7 @@ fn open(raw: &Utf8Path) -> Result<DiskReader, DiskImportError> {
             doing: "read the raw disk",
             err,
         },
-        DiskOpenError::Short { len, .. } => refused(format!("has {len} bytes, which is no disk")),
+        DiskOpenError::Short { len, .. } => refused(format!("has {len} bytes, too few for a disk")),
         DiskOpenError::Form { form, .. } => refused(format!("is a {form} inside another image")),
     })
 }
@@ -143,7 +143,7 @@ fn open(raw: &Utf8Path) -> Result<DiskReader, DiskImportError> {
 fn find(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
     if let PartitionTable::None { why } = &disk.table {
         let why = format!(
-            "has no partition table ({why}); a lone file system is given as `rootfs`, in a tar archive"
+            "has no partition table ({why}); provide a bare file system as a tar archive in `rootfs`"
         );
         return Err(refused(why));
     }
@@ -176,15 +176,15 @@ fn find(disk: &DiskReader) -> Result<Ext4Reader, DiskImportError> {
     }
     if roots.len() > 1 {
         return Err(refused(
-            "has several systems, and neither partition types, /etc/fstab nor labels say which is its own; give one a root's type (sgdisk --typecode N:8304)",
+            "has several systems, and no partition type, /etc/fstab or label identifies the root; give one partition the root type (sgdisk --typecode N:8304)",
         ));
     }
     Err(refused(match others.first() {
         Some(what) if what.contains("NTFS") => {
-            "is one of Windows (NTFS), and steps change Linux roots only".to_owned()
+            "contains Windows (NTFS), but steps can change only Linux file systems".to_owned()
         }
         Some(what) => format!(
-            "has no root that can be changed here: a partition is {what}, and only ext4 is, in a partition or in a volume of LVM that lies in one piece; give the root file system as `rootfs`"
+            "has no root that steps can change: a partition is {what}, but only ext4 in a partition or a contiguous LVM volume is supported; provide the root file system as `rootfs`"
         ),
         None => "has no root file system: no partition has an ext4 file system with /etc in it"
             .to_owned(),
@@ -262,7 +262,7 @@ pub fn files(
     let disk = File::open(raw).map_err(io_at("open the raw disk"))?;
     let system =
         Ext4Reader::open(disk, kept.root_start, kept.root_len).map_err(DiskImportError::Root)?;
-    let (reader, writer) = io::pipe().map_err(io_at("make a pipe"))?;
+    let (reader, writer) = io::pipe().map_err(io_at("create a pipe"))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(move || {
             let mut stream = TarStream {
@@ -301,7 +301,7 @@ impl<W: Write> TarStream<'_, W> {
     fn folder(&mut self, path: &str, folder: &Inode, depth: usize) -> Result<(), Ext4ReadError> {
         if depth > DEPTH_MAX {
             return Err(Ext4ReadError::Damaged(
-                "its folders are too deep or form a circle",
+                "its directories are nested too deeply or form a cycle",
             ));
         }
         self.put(path, folder)?;

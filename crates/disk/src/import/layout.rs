@@ -47,7 +47,7 @@ pub enum LayoutError {
         why: String,
     },
     /// The image is for another platform.
-    #[error("the image is for {found}, and not for linux/{wanted}")]
+    #[error("the image is for {found}, not linux/{wanted}")]
     Platform {
         /// The image's platform.
         found: String,
@@ -55,7 +55,7 @@ pub enum LayoutError {
         wanted: String,
     },
     /// The image exceeds a limit.
-    #[error("the image has more than {limit} bytes, which no base may have")]
+    #[error("the image exceeds the limit of {limit} bytes for a base")]
     TooLarge {
         /// The limit.
         limit: u64,
@@ -307,10 +307,7 @@ impl OciParts {
             return self.of_image(config, files, architecture);
         }
         if depth >= DEPTH_MAX {
-            return Err(invalid_part(
-                "index.json",
-                "has indices in indices".to_owned(),
-            ));
+            return Err(invalid_part("index.json", "has nested indexes".to_owned()));
         }
         // A manifest without a platform declares it in its configuration.
         let fits = |descriptor: &&OciDescriptor| {
@@ -335,7 +332,7 @@ impl OciParts {
     fn of_docker_save(&self, architecture: &str) -> Result<Vec<OciLayer>, LayoutError> {
         let saved: Vec<DockerManifest> = self.json("manifest.json")?;
         let [image] = saved.as_slice() else {
-            let why = format!("has {} images; save one alone", saved.len());
+            let why = format!("has {} images; save only one", saved.len());
             return Err(invalid_part("manifest.json", why));
         };
         let config: OciConfig = self.json(&image.config)?;
@@ -358,7 +355,7 @@ impl OciParts {
         let contents = &config.rootfs.diff_ids;
         if contents.len() != files.len() || files.len() > LAYERS_MAX || contents.is_empty() {
             let why = format!(
-                "lists {} contents for {} layers; there are 1 to {LAYERS_MAX}, one each",
+                "lists {} contents for {} layers; expected 1 to {LAYERS_MAX} layers, each with one content",
                 contents.len(),
                 files.len()
             );
@@ -389,7 +386,12 @@ fn digits(digest: &str) -> Result<&str, LayoutError> {
                 .bytes()
                 .all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
     });
-    digits.ok_or_else(|| invalid_part("manifest", format!("names {digest:?}, which is no SHA-256")))
+    digits.ok_or_else(|| {
+        invalid_part(
+            "manifest",
+            format!("names {digest:?}, which is not a SHA-256 digest"),
+        )
+    })
 }
 
 fn blob(digest: &str) -> Result<String, LayoutError> {

@@ -37,7 +37,7 @@ pub enum MediaError {
     Write(#[source] io::Error),
     /// An unsupported format, with a fix.
     #[error(
-        "the disk image is {form}; raw disks, VHD and qcow2 are taken: qemu-img convert -O qcow2 FILE disk.qcow2"
+        "the disk image is {form}; only raw, VHD and qcow2 are supported, so convert it: qemu-img convert -O qcow2 FILE disk.qcow2"
     )]
     Form {
         /// The image format.
@@ -60,7 +60,7 @@ pub enum MediaError {
         what: &'static str,
     },
     /// The image exceeds a limit.
-    #[error("the disk has more than {limit} bytes{what}, which no base may have")]
+    #[error("the disk has more than {limit} bytes{what}, which exceeds the limit for a base")]
     Limit {
         /// The limited quantity.
         what: &'static str,

@@ -181,19 +181,19 @@ fn a_root_is_unpacked_as_it_was() {
 #[test]
 fn nothing_leads_out_of_the_root() {
     let place = Place::new();
-    place.refused(&[file("../outside/new", "x")], "leads out");
-    place.refused(&[file("a/../../outside/new", "x")], "leads out");
+    place.refused(&[file("../outside/new", "x")], "escapes the archive");
+    place.refused(&[file("a/../../outside/new", "x")], "escapes the archive");
     place.refused(&[file("/outside/new", "x")], "absolute");
     place.refused(
         &[other("x", EntryType::Link, "../outside/kept")],
-        "leads out",
+        "escapes the archive",
     );
     place.refused(&[other("x", EntryType::Link, "/outside/kept")], "absolute");
     let outside = place.path("outside");
     for target in [outside.as_str(), "../outside", "../../../outside"] {
         let link = || other("way", EntryType::Symlink, target);
         // Inside the root the link leads nowhere.
-        place.refused(&[link(), file("way/new", "x")], "cannot have its folder");
+        place.refused(&[link(), file("way/new", "x")], "cannot be created");
         place.refused(
             &[link(), other("x", EntryType::Link, "way/kept")],
             "is a hard link to",
@@ -213,11 +213,8 @@ fn nothing_leads_out_of_the_root() {
         assert_eq!(place.names("way"), ["new"]);
     }
     let around = other("a", EntryType::Symlink, "a");
-    place.refused(&[around, file("a/b", "x")], "cannot have its folder");
-    place.refused(
-        &[file("a", "x"), file("a/b", "x")],
-        "cannot have its folder",
-    );
+    place.refused(&[around, file("a/b", "x")], "cannot be created");
+    place.refused(&[file("a", "x"), file("a/b", "x")], "cannot be created");
 }
 
 #[test]
@@ -264,9 +261,9 @@ fn bombs_end_at_a_limit() {
 fn devices_and_strange_owners_are_refused() {
     let place = Place::new();
     for kind in [EntryType::Char, EntryType::Block] {
-        place.refused(&[other("etc/disk", kind, "")], "device outside of /dev");
+        place.refused(&[other("etc/disk", kind, "")], "device outside /dev");
         let left_out = place.rootfs(&[other("dev/console", kind, "")]).unwrap();
-        assert_eq!(left_out, ["left out the device /dev/console"]);
+        assert_eq!(left_out, ["skipped the device /dev/console"]);
         assert!(!place.path("root/dev/console").exists());
     }
     let far = Raw {
@@ -405,7 +402,10 @@ fn a_whiteout_removes_nothing_elsewhere() {
     for name in ["a/.wh..", "a/.wh...", "a/.wh."] {
         let bytes = layout(&[vec![file("a/b", ""), file(name, "")]], as_it_is);
         let err = place.import(FileFormat::Oci, &bytes).unwrap_err();
-        assert!(err.to_string().contains("whiteout of nothing"), "{err}");
+        assert!(
+            err.to_string().contains("whiteout without a target"),
+            "{err}"
+        );
     }
 }
 
@@ -435,7 +435,7 @@ fn every_part_of_an_image_is_what_its_digest_says() {
     let said = spoiled("layer", |_| gzip(&archive(&[file("etc/x", "2")])));
     assert!(said.contains("has the content sha256:"), "{said}");
     let said = spoiled("index", |_| b"{\"manifests\":[]}".to_vec());
-    assert!(said.contains("not for linux/amd64"), "{said}");
+    assert!(said.contains("not linux/amd64"), "{said}");
     let said = spoiled("index", |_| b"nonsense".to_vec());
     assert!(said.contains("index.json cannot be read"), "{said}");
     let said = spoiled("index", |bytes| {
@@ -444,7 +444,7 @@ fn every_part_of_an_image_is_what_its_digest_says() {
             .replace("sha256:", "sha256:../../")
             .into_bytes()
     });
-    assert!(said.contains("which is no SHA-256"), "{said}");
+    assert!(said.contains("which is not a SHA-256"), "{said}");
 }
 
 #[test]

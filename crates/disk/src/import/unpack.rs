@@ -77,7 +77,7 @@ pub enum TarUnpackError {
         why: String,
     },
     /// The archive exceeds a limit.
-    #[error("the archive has more than {limit} {what}, which no base may have")]
+    #[error("the archive has more than {limit} {what}, which exceeds the limit for a base")]
     Limit {
         /// The limited quantity.
         what: &'static str,
@@ -258,7 +258,7 @@ impl<'a> TarUnpacker<'a> {
                         .map_err(|err| write_error(path, err.into()))?;
                 }
                 None if self.left_out.len() < TOLD_MAX => self.left_out.push(format!(
-                    "left out the ACL of /{}, which names an account without a number up to {highest}; set it with setfacl in a step",
+                    "skipped the ACL of /{}, which names an account that has no numeric ID up to {highest}; set it with setfacl in a step",
                     String::from_utf8_lossy(path)
                 )),
                 None => {}
@@ -283,7 +283,7 @@ impl<'a> TarUnpacker<'a> {
             return Ok(false);
         };
         if gone.is_empty() || gone == "." || gone == ".." {
-            let why = "is a whiteout of nothing".to_owned();
+            let why = "is a whiteout without a target".to_owned();
             return Err(refused(path, why));
         }
         if let Ok(parent) = self.tree.folder(folder) {
@@ -346,7 +346,10 @@ impl<'a> TarUnpacker<'a> {
         let (folder, name) = split(at);
         let parent = self.tree.make_folders(folder).map_err(|err| {
             // A parent is a file instead of a directory, or symbolic links form a loop.
-            refused(path, format!("cannot have its folder: {err}"))
+            refused(
+                path,
+                format!("has a parent directory that cannot be created: {err}"),
+            )
         })?;
         let there = rustix::fs::statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW);
         let is_folder =
@@ -394,21 +397,18 @@ impl<'a> TarUnpacker<'a> {
                     .set_folder_attributes(at, attributes)
                     .map_err(failed)
             }
-            other => Err(refused(
-                path,
-                format!("is of the kind {other:?}, which no file system has"),
-            )),
+            other => Err(refused(path, format!("has the unsupported type {other:?}"))),
         }
     }
 
     fn device(&mut self, path: &str) -> Result<(), TarUnpackError> {
         if !path.starts_with("dev/") {
-            let why = "is a device outside of /dev, which an image cannot bring along";
+            let why = "is a device outside /dev, which an image cannot contain";
             return Err(refused(path, why.to_owned()));
         }
         match self.left_out.len() {
-            ..TOLD_MAX => self.left_out.push(format!("left out the device /{path}")),
-            TOLD_MAX => self.left_out.push("left out more devices".to_owned()),
+            ..TOLD_MAX => self.left_out.push(format!("skipped the device /{path}")),
+            TOLD_MAX => self.left_out.push("skipped more devices".to_owned()),
             _ => {}
         }
         Ok(())
@@ -549,7 +549,7 @@ fn clean(raw: &[u8]) -> Result<String, TarUnpackError> {
     for part in text.split('/') {
         match part {
             "" | "." => {}
-            ".." => return Err(refused(text, "leads out of the archive by `..`".to_owned())),
+            ".." => return Err(refused(text, "escapes the archive with `..`".to_owned())),
             part if part.contains(['\0', '\n']) => {
                 let why = "has a control character in its name";
                 return Err(refused(text, why.to_owned()));
@@ -562,11 +562,11 @@ fn clean(raw: &[u8]) -> Result<String, TarUnpackError> {
 
 fn link_target<R: Read>(entry: &tar::Entry<'_, R>, path: &str) -> Result<String, TarUnpackError> {
     let target = entry.link_name_bytes();
-    let target = target.ok_or_else(|| refused(path, "is a link to nothing".to_owned()))?;
+    let target = target.ok_or_else(|| refused(path, "is a link without a target".to_owned()))?;
     let text = String::from_utf8(target.into_owned());
-    let text = text.map_err(|_| refused(path, "links to what is not UTF-8".to_owned()))?;
+    let text = text.map_err(|_| refused(path, "has a link target that is not UTF-8".to_owned()))?;
     if text.is_empty() || text.len() > PATH_BYTES_MAX || text.contains('\0') {
-        let why = "links to nothing, or to a path that is too long";
+        let why = "has a link target that is empty or too long";
         return Err(refused(path, why.to_owned()));
     }
     Ok(text)

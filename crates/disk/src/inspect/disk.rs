@@ -46,7 +46,7 @@ pub enum DiskOpenError {
     },
     /// The image format is unsupported.
     #[error(
-        "{path} is a {form}, which is not looked into; make a raw disk of it: qemu-img convert -O raw {path} disk.raw"
+        "{path} is a {form}, which cannot be inspected; convert it to a raw disk: qemu-img convert -O raw {path} disk.raw"
     )]
     Form {
         /// The file.
@@ -55,7 +55,7 @@ pub enum DiskOpenError {
         form: &'static str,
     },
     /// The file is too short to be a disk.
-    #[error("{path} has {len} bytes, which is no disk")]
+    #[error("{path} has {len} bytes, too few for a disk")]
     Short {
         /// The file.
         path: Utf8PathBuf,
@@ -381,7 +381,7 @@ fn read_table(file: &DiskSource, len: u64) -> PartitionTable {
             });
             let backup = match gpt::read(file, len, true) {
                 Ok(other) if other == found => None,
-                Ok(_) => Some("it names other partitions than the first one".to_owned()),
+                Ok(_) => Some("it lists different partitions than the primary GPT".to_owned()),
                 Err(why) => Some(why),
             };
             return PartitionTable::Gpt {
@@ -468,7 +468,7 @@ fn file_systems(
             },
             Err(err) => {
                 why = match detect_format(file, partition.start) {
-                    Some(name) => format!("its root is {name}, and only ext4 is understood here"),
+                    Some(name) => format!("its root is {name}, but only ext4 is supported"),
                     None => err.to_string(),
                 }
             }
@@ -486,7 +486,7 @@ fn detect_format(file: &DiskSource, start: u64) -> Option<&'static str> {
         (0, &b"XFSB"[..], "xfs"),
         (0x1_0040, b"_BHRfS_M", "btrfs"),
         (0, b"LUKS\xba\xbe", "encrypted (LUKS)"),
-        (512, b"LABELONE", "a physical volume of LVM"),
+        (512, b"LABELONE", "an LVM physical volume"),
         (1024, b"\xe2\xe1\xf5\xe0", "erofs"),
         (0, b"hsqs", "squashfs"),
         (3, b"NTFS    ", "NTFS"),
@@ -511,7 +511,7 @@ impl EspReader {
         let partition = partition.ok_or("there is no EFI system partition")?;
         if partition.len > ESP_MAX {
             return Err(format!(
-                "the EFI system partition is larger than the {} MiB that are read",
+                "the EFI system partition is larger than the limit of {} MiB",
                 ESP_MAX / MIB
             ));
         }
@@ -568,7 +568,7 @@ impl EspReader {
                     // No boot loader needs this many files or this depth, so assume a directory
                     // loop.
                     if names > ESP_FILES_MAX || path.matches('/').count() > ESP_DEPTH_MAX {
-                        let why = format!("{path} is one of too many files, or too deep");
+                        let why = format!("{path} exceeds the limit on file count or depth");
                         return Err(io::Error::other(why));
                     }
                     if entry.is_dir() {

@@ -49,16 +49,16 @@ pub enum Ext4ReadError {
     #[error("read the disk")]
     Io(#[from] io::Error),
     /// The file system is of another type.
-    #[error("it is no ext4 file system")]
+    #[error("it is not an ext4 file system")]
     Foreign,
     /// The file system uses an unsupported feature.
-    #[error("it uses a feature that is not understood here ({0})")]
+    #[error("it uses an unsupported feature ({0})")]
     Feature(String),
     /// The file system is inconsistent.
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
     /// Larger than the caller's limit.
-    #[error("a file of {size} bytes is larger than the {limit} that are read")]
+    #[error("a file of {size} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// The actual size.
         size: u64,
@@ -206,7 +206,7 @@ impl Ext4Reader {
         }
         let shift = u32_at(&sb, 24);
         if shift > 6 {
-            return Err(Ext4ReadError::Damaged("its blocks have an impossible size"));
+            return Err(Ext4ReadError::Damaged("its blocks have an invalid size"));
         }
         let block = 1024 << shift;
         let wide = incompat & INCOMPAT_64BIT != 0;
@@ -228,9 +228,7 @@ impl Ext4Reader {
         let inodes_per_group = u32_at(&sb, 40);
         let sizes_fit = inode_bytes.is_power_of_two() && (128..=block).contains(&inode_bytes);
         if !sizes_fit || group_bytes > block || inodes_per_group == 0 {
-            return Err(Ext4ReadError::Damaged(
-                "its superblock has impossible sizes",
-            ));
+            return Err(Ext4ReadError::Damaged("its superblock has invalid sizes"));
         }
         if blocks.checked_mul(block).is_none_or(|bytes| bytes > len) {
             return Err(Ext4ReadError::Damaged("it is larger than its partition"));
@@ -294,14 +292,14 @@ impl Ext4Reader {
     fn read_at(&self, at: u64, into: &mut [u8]) -> Result<(), Ext4ReadError> {
         let end = at.checked_add(into.len() as u64);
         if end.is_none_or(|end| end > self.len) {
-            return Err(Ext4ReadError::Damaged("it points behind its end"));
+            return Err(Ext4ReadError::Damaged("it points past its end"));
         }
         Ok(self.file.fill(into, self.start + at)?)
     }
 
     fn block_at(&self, number: u64) -> Result<Vec<u8>, Ext4ReadError> {
         if number >= self.blocks {
-            return Err(Ext4ReadError::Damaged("it points behind its end"));
+            return Err(Ext4ReadError::Damaged("it points past its end"));
         }
         let mut block = vec![0; usize::try_from(self.block).unwrap_or(0)];
         self.read_at(number * self.block, &mut block)?;
@@ -322,7 +320,7 @@ impl Ext4Reader {
     /// The file system is corrupt.
     pub fn inode(&self, number: u32) -> Result<Inode, Ext4ReadError> {
         if number == 0 || number > self.inodes {
-            return Err(Ext4ReadError::Damaged("an entry has an impossible inode"));
+            return Err(Ext4ReadError::Damaged("an entry has an invalid inode"));
         }
         let (group, place) = (
             (number - 1) / self.inodes_per_group,
@@ -342,7 +340,7 @@ impl Ext4Reader {
         let at = table
             .checked_mul(self.block)
             .and_then(|table| table.checked_add(u64::from(place) * self.inode_bytes))
-            .ok_or(Ext4ReadError::Damaged("it points behind its end"))?;
+            .ok_or(Ext4ReadError::Damaged("it points past its end"))?;
         let mut raw = vec![0; usize::try_from(self.inode_bytes).unwrap_or(0)];
         self.read_at(at, &mut raw)?;
         let kind = match u16_at(&raw, 0) & 0xf000 {
@@ -353,7 +351,7 @@ impl Ext4Reader {
             0x6000 => InodeKind::BlockDevice,
             0x1000 => InodeKind::Fifo,
             0xc000 => InodeKind::Socket,
-            _ => return Err(Ext4ReadError::Damaged("an inode is of no kind")),
+            _ => return Err(Ext4ReadError::Damaged("an inode has an unknown type")),
         };
         let mut block = [0; 60];
         block.copy_from_slice(&raw[40..100]);
@@ -387,9 +385,7 @@ impl Ext4Reader {
         if own != 0 {
             let block = self.block_at(own)?;
             if u32_at(&block, 0) != XATTR_MAGIC {
-                return Err(Ext4ReadError::Damaged(
-                    "a block of attributes is something else",
-                ));
+                return Err(Ext4ReadError::Damaged("an attribute block is invalid"));
             }
             attributes(&block[32..], &block, &mut found)?;
         }
@@ -475,7 +471,7 @@ impl Ext4Reader {
     /// The file system is corrupt, or the inode is not a directory.
     pub fn entries(&self, folder: &Inode) -> Result<BTreeMap<Vec<u8>, u32>, Ext4ReadError> {
         if folder.kind != InodeKind::Folder {
-            return Err(Ext4ReadError::Damaged("a folder is none"));
+            return Err(Ext4ReadError::Damaged("a directory is invalid"));
         }
         let content = self.read(folder, FOLDER_MAX)?;
         let mut found = BTreeMap::new();
@@ -489,11 +485,13 @@ impl Ext4Reader {
                 };
                 let (number, length) = (u32_at(block, at), usize::from(block[at + 6]));
                 if step < 8 || at + step > block.len() {
-                    return Err(Ext4ReadError::Damaged("a folder's entries overlap"));
+                    return Err(Ext4ReadError::Damaged("a directory's entries overlap"));
                 }
                 if number != 0 && length > 0 {
                     let name = block.get(at + 8..at + 8 + length);
-                    let name = name.ok_or(Ext4ReadError::Damaged("a name leaves its folder"))?;
+                    let name = name.ok_or(Ext4ReadError::Damaged(
+                        "a name extends past its directory entry",
+                    ))?;
                     if !matches!(name, b"." | b"..") {
                         found.insert(name.to_vec(), number);
                     }
@@ -594,7 +592,7 @@ impl Ext4Reader {
     ) -> Result<(), Ext4ReadError> {
         if depth > DEPTH_MAX {
             return Err(Ext4ReadError::Damaged(
-                "its folders are too deep or form a circle",
+                "its directories are nested too deeply or form a cycle",
             ));
         }
         for (name, number) in self.entries(folder)? {
@@ -604,9 +602,7 @@ impl Ext4Reader {
                 path => format!("{path}/{}", text(&name)),
             };
             if found.len() >= ENTRIES_MAX {
-                return Err(Ext4ReadError::Damaged(
-                    "it has more entries than anybody's root",
-                ));
+                return Err(Ext4ReadError::Damaged("it has too many entries"));
             }
             found.insert(path.clone(), inode.clone());
             if inode.kind == InodeKind::Folder {
@@ -664,7 +660,7 @@ fn attributes(
     values: &[u8],
     found: &mut BTreeMap<String, Vec<u8>>,
 ) -> Result<(), Ext4ReadError> {
-    let bad = Ext4ReadError::Damaged("an attribute leaves its place");
+    let bad = Ext4ReadError::Damaged("an attribute is out of bounds");
     let mut at = 0;
     while at + 16 <= entries.len() && u32_at(entries, at) != 0 {
         let length = usize::from(entries[at]);

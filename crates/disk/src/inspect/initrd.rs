@@ -23,7 +23,9 @@ fn read(mut bytes: &[u8], depth: u32, found: &mut BTreeSet<String>) -> Result<()
         match bytes {
             [] => return Ok(()),
             [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => bytes = archive(bytes, found)?,
-            _ if depth >= NESTED_MAX => return Err("it is packed too often".to_owned()),
+            _ if depth >= NESTED_MAX => {
+                return Err("it has too many layers of compression".to_owned());
+            }
             _ => return read(&unpacked(bytes)?, depth + 1, found),
         }
     }
@@ -38,24 +40,22 @@ fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, String> {
             Box::new(zstd::stream::read::Decoder::new(bytes).map_err(|err| err.to_string())?)
         }
         [0x02, 0x21, 0x4c, 0x18, ..] => {
-            return Err("it is packed with lz4, which is not read here".to_owned());
+            return Err("it is compressed with lz4, which is not supported".to_owned());
         }
-        _ => return Err("it is no cpio archive in a known packing".to_owned()),
+        _ => return Err("it is not a cpio archive with a supported compression".to_owned()),
     };
     let mut reader = reader.take(UNPACKED_MAX);
     // Some decoders report trailing padding as an error after they have decompressed everything.
     match reader.read_to_end(&mut plain) {
         Err(err) if plain.is_empty() => Err(err.to_string()),
-        _ if plain.len() as u64 >= UNPACKED_MAX => {
-            Err("it is larger than the 1 GiB that is read".to_owned())
-        }
+        _ if plain.len() as u64 >= UNPACKED_MAX => Err("it exceeds the limit of 1 GiB".to_owned()),
         _ => Ok(plain),
     }
 }
 
 /// Reads one archive and returns the remaining bytes.
 fn archive<'b>(bytes: &'b [u8], found: &mut BTreeSet<String>) -> Result<&'b [u8], String> {
-    let cut = || "it is cut off".to_owned();
+    let cut = || "it is truncated".to_owned();
     let mut at = 0_usize;
     loop {
         let header = bytes.get(at..at + HEADER_BYTES).ok_or_else(cut)?;
@@ -63,7 +63,7 @@ fn archive<'b>(bytes: &'b [u8], found: &mut BTreeSet<String>) -> Result<&'b [u8]
             let digits = std::str::from_utf8(&header[6 + place * 8..14 + place * 8]).ok()?;
             usize::from_str_radix(digits, 16).ok()
         };
-        let damaged = || "an entry of it is damaged".to_owned();
+        let damaged = || "one of its entries is damaged".to_owned();
         let (size, name) = (
             field(6).ok_or_else(damaged)?,
             field(11).ok_or_else(damaged)?,

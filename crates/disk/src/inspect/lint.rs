@@ -194,16 +194,16 @@ pub fn azure(disk: &DiskReader, way: UploadMethod, own_agent: Option<&str>) -> L
         Err(why) => findings.push(LintFinding::warning(
             "root-readable",
             "root file system",
-            format!("it was not looked into: {why}"),
-            "what is said here is only what can be seen from outside; check identity, swap, agent and drivers yourself",
+            format!("it was not inspected: {why}"),
+            "only the disk's outer structure was checked; check identity, swap, agent and drivers manually",
         )),
         Ok(root) => {
             if !root.is_clean() {
                 findings.push(LintFinding::warning(
                     "root-clean",
                     "root file system",
-                    "it was not unmounted; its journal may hold changes that were not looked at",
-                    "shut the machine down before its disk is taken, or run e2fsck on it",
+                    "it was not unmounted cleanly; its journal may hold changes that were not inspected",
+                    "shut the VM down before capturing its disk, or run e2fsck on it",
                 ));
             }
             for (name, rule) in RULES {
@@ -233,7 +233,7 @@ fn unreadable(what: &str, err: &Ext4ReadError) -> LintFinding {
     LintFinding::error(
         "root-readable",
         "root file system",
-        format!("what belongs to {what} cannot be read: {err}"),
+        format!("the files for {what} cannot be read: {err}"),
         "check the file system with e2fsck -fn, and rebuild the image",
     )
 }
@@ -249,7 +249,7 @@ fn os_states(agent: bool) -> Vec<FeatureFit> {
         },
         FeatureFit::yes(
             "Specialized",
-            "machines get no user, key or name from Azure; they are as the image is",
+            "VMs get no user, key or host name from Azure; they keep those in the image",
         ),
     ]
 }

@@ -225,14 +225,14 @@ pub fn read_index(store: &ArtifactStore, blob: Digest) -> Result<LayerIndex, Lay
             };
             if !index.get(target).is_some_and(file) {
                 return Err(broken(format!(
-                    "{} links to {target}, which is no file of it",
+                    "{} links to {target}, which is not a file in the layer",
                     entry.path
                 )));
             }
         }
     }
     match below_leaf {
-        Some(path) => Err(broken(format!("{path} has no folder"))),
+        Some(path) => Err(broken(format!("{path} has no parent directory"))),
         None => match index.read_allocated(&record) {
             Some(allocated) => Ok(index.with_allocated(allocated)),
             None => Err(broken("its allocated blocks are invalid".to_owned())),

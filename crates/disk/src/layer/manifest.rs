@@ -18,7 +18,7 @@ pub enum LayerManifestError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The blob is not a layer record.
-    #[error("{manifest} is no layer manifest: {reason}; bake the image again")]
+    #[error("{manifest} is not a layer manifest: {reason}; bake the image again")]
     Foreign {
         /// The blob.
         manifest: Digest,

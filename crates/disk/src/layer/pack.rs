@@ -51,10 +51,10 @@ pub enum PackError {
         #[source]
         err: io::Error,
     },
-    #[error("{path:?} is not valid UTF-8; the step must give its files names that are text")]
+    #[error("{path:?} is not valid UTF-8; the step must give its files UTF-8 names")]
     NotText { path: std::path::PathBuf },
     #[error(
-        "{path:?} has a line break in its name; the step must rename or remove it, a disk cannot be patched with such names"
+        "{path:?} has a line break in its name; the step must rename or remove it, because a disk cannot be patched with such names"
     )]
     LineBreak { path: String },
     #[error(
@@ -130,7 +130,7 @@ pub fn pack(
     let stop = oast_daemon::task::stop();
     let data = store.put_filled(size, &|start, buffer| {
         if stop.is_cancelled() {
-            let err = io::Error::other("nobody waits for the layer any more");
+            let err = io::Error::other("the layer is no longer needed");
             return Err(StoreError::io("pack", folder, err));
         }
         fill(folder, &files, start, buffer)

@@ -379,15 +379,15 @@ fn a_folder_that_is_not_its_layer_is_told_from_one_that_is() {
         ("2097155", |out| {
             fs::write(out.join("etc/large"), "short").unwrap()
         }),
-        ("no symbolic link", |out| {
+        ("not a symbolic link", |out| {
             fs::remove_file(out.join("etc/link")).unwrap();
             fs::write(out.join("etc/link"), "").unwrap();
         }),
-        ("no folder", |out| {
+        ("not a directory", |out| {
             fs::remove_dir_all(out.join("etc/app")).unwrap();
             fs::write(out.join("etc/app"), "").unwrap();
         }),
-        ("no link to", |out| {
+        ("not a link to", |out| {
             fs::remove_file(out.join("etc/second name")).unwrap();
             fs::copy(out.join("etc/large"), out.join("etc/second name")).unwrap();
         }),

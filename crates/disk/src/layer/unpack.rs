@@ -43,7 +43,7 @@ pub enum LayerUnpackError {
     Store(#[from] StoreError),
     #[error("unpack a layer whole")]
     Damaged(#[from] LayerDamage),
-    #[error("nobody waits for the layer any more")]
+    #[error("the layer is no longer needed")]
     Stopped,
     #[error("{action} {path}")]
     Io {
@@ -138,13 +138,15 @@ impl UnpackJob<'_> {
     /// applied last, because writing into a directory changes its time and its final mode may
     /// forbid writing.
     fn run(&self, entries: &[LayerEntry]) -> Result<(), LayerUnpackError> {
-        fs::create_dir(self.root).map_err(|err| io_error("make the folder", self.root, err))?;
+        fs::create_dir(self.root)
+            .map_err(|err| io_error("create the directory", self.root, err))?;
         acl::remove_inherited(self.root.as_std_path())
             .map_err(|err| io_error("remove the ACL of", self.root, err))?;
         for entry in entries {
             if matches!(entry.node, LayerNode::Folder { .. }) && !entry.path.is_empty() {
                 let path = self.root.join(&entry.path);
-                fs::create_dir(&path).map_err(|err| io_error("make the folder", &path, err))?;
+                fs::create_dir(&path)
+                    .map_err(|err| io_error("create the directory", &path, err))?;
             }
         }
         self.files(entries)?;
@@ -164,7 +166,8 @@ impl UnpackJob<'_> {
                     continue;
                 }
                 LayerNode::Symlink { target } => {
-                    symlink(target, &path).map_err(|err| io_error("make the link", &path, err))?;
+                    symlink(target, &path)
+                        .map_err(|err| io_error("create the link", &path, err))?;
                 }
                 LayerNode::CharDevice { major, minor } => {
                     if !self.special(
@@ -199,7 +202,7 @@ impl UnpackJob<'_> {
                         Mode::empty(),
                         0,
                     )
-                    .map_err(|err| io_error("make the whiteout", &path, err))?;
+                    .map_err(|err| io_error("create the whiteout", &path, err))?;
                     continue;
                 }
             }
@@ -311,7 +314,7 @@ impl UnpackJob<'_> {
                 self.skip(entry, "device");
                 Ok(false)
             }
-            Err(err) => Err(io_error("make the device", path, err)),
+            Err(err) => Err(io_error("create the device", path, err)),
         }
     }
 

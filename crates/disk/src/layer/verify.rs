@@ -21,7 +21,7 @@ pub enum LayerDamage {
         what: String,
     },
     /// The directory has paths that the index does not list.
-    #[error("{folder} has {found} entries, but its index names {named}")]
+    #[error("{folder} has {found} entries, but its index lists {named}")]
     Count {
         /// The layer's directory.
         folder: Utf8PathBuf,
@@ -31,7 +31,7 @@ pub enum LayerDamage {
         named: u64,
     },
     /// The disk cannot be read.
-    #[error("look at {path}")]
+    #[error("inspect {path}")]
     Io {
         /// The affected path.
         path: Utf8PathBuf,
@@ -64,7 +64,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
                     let first = metadata_if_exists(&folder.join(target))?;
                     let same = first.is_some_and(|first| first.ino() == found.ino());
                     same.then_some(())
-                        .ok_or_else(|| damaged(format!("is no link to {target}")))?;
+                        .ok_or_else(|| damaged(format!("is not a link to {target}")))?;
                 }
                 named += 1;
             }
@@ -88,7 +88,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
 fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<String> {
     let kind = found.file_type();
     let (is_it, wanted) = match &entry.node {
-        LayerNode::Folder { .. } => (kind.is_dir(), "folder"),
+        LayerNode::Folder { .. } => (kind.is_dir(), "directory"),
         LayerNode::File { .. } => (kind.is_file(), "file"),
         LayerNode::HardLink { .. } => (!kind.is_dir(), "file"),
         LayerNode::Symlink { .. } => (kind.is_symlink(), "symbolic link"),
@@ -98,7 +98,7 @@ fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<St
         LayerNode::Whiteout => (kind.is_char_device() && found.rdev() == 0, "whiteout"),
     };
     if !is_it {
-        return Some(format!("is no {wanted}"));
+        return Some(format!("is not a {wanted}"));
     }
     let size = match &entry.node {
         LayerNode::File { size, .. } => Some(*size),
@@ -114,7 +114,7 @@ fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<St
     }
     let owner = [entry.uid, entry.gid].map(|id| host_id(host_base, id));
     let belongs = [found.uid(), found.gid()];
-    (belongs != owner).then(|| format!("belongs to {belongs:?} and not to {owner:?}"))
+    (belongs != owner).then(|| format!("belongs to {belongs:?} instead of {owner:?}"))
 }
 
 /// Whether an entry may be missing: a device that this host did not permit us to create, or a hard

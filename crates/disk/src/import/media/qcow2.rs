@@ -83,15 +83,15 @@ impl<'a> Qcow2Header<'a> {
         let mut header = [0; HEADER_BYTES];
         let got = source.read_at(&mut header, 0).map_err(MediaError::Read)?;
         if got < 72 {
-            return Err(damaged("it ends in its header"));
+            return Err(damaged("its header is truncated"));
         }
         let version = word(&header, 4);
         if !(2..=3).contains(&version) {
-            return Err(needs("is of a version other than 2 and 3"));
+            return Err(needs("has a version other than 2 or 3"));
         }
         if long(&header, 8) != 0 {
             return Err(needs(
-                "is a difference to another file; merge the two first: qemu-img convert -O qcow2 FILE disk.qcow2",
+                "has a backing file; merge the two first: qemu-img convert -O qcow2 FILE disk.qcow2",
             ));
         }
         if word(&header, 32) != 0 {
@@ -108,22 +108,22 @@ impl<'a> Qcow2Header<'a> {
             }
             if features & EXTENDED != 0 {
                 return Err(needs(
-                    "has extended tables; write it without: qemu-img convert -O qcow2 FILE disk.qcow2",
+                    "has extended tables; convert it: qemu-img convert -O qcow2 FILE disk.qcow2",
                 ));
             }
             if features & !UNDERSTOOD != 0 {
-                return Err(needs("has features that are not known here"));
+                return Err(needs("uses unsupported features"));
             }
             if features & OTHER_COMPRESSION != 0 {
                 if word(&header, 100) <= 104 || header[104] != 1 {
-                    return Err(needs("is compressed in a way that is not known here"));
+                    return Err(needs("uses an unsupported compression type"));
                 }
                 zstd = true;
             }
         }
         let cluster_bits = word(&header, 20);
         if !(9..=21).contains(&cluster_bits) {
-            return Err(damaged("its clusters have an impossible size"));
+            return Err(damaged("its clusters have an invalid size"));
         }
         let size = long(&header, 24);
         if size > DISK_BYTES_MAX {
@@ -148,7 +148,7 @@ impl<'a> Qcow2Header<'a> {
     fn table(&self, at: u64, count: u64) -> Result<Vec<u64>, MediaError> {
         let end = count.checked_mul(8).and_then(|bytes| at.checked_add(bytes));
         if end.is_none_or(|end| end > self.len) {
-            return Err(damaged("a table lies behind its end"));
+            return Err(damaged("a table is past the end of the file"));
         }
         let mut bytes = vec![0; usize::try_from(count * 8).unwrap_or(0)];
         self.source
@@ -171,7 +171,7 @@ impl<'a> Qcow2Header<'a> {
         // The last cluster may be truncated by the end of the file.
         let there = self.len.saturating_sub(start).min(some as u64);
         if there == 0 {
-            return Err(damaged("a cluster lies behind its end"));
+            return Err(damaged("a cluster is past the end of the file"));
         }
         let mut data = vec![0; some];
         let there = usize::try_from(there).unwrap_or(0);
@@ -188,7 +188,7 @@ impl<'a> Qcow2Header<'a> {
         let bytes = (sectors * SECTOR).saturating_sub(start % SECTOR);
         let there = self.len.saturating_sub(start).min(bytes);
         if there == 0 {
-            return Err(damaged("a cluster lies behind its end"));
+            return Err(damaged("a cluster is past the end of the file"));
         }
         let mut packed = vec![0; usize::try_from(there).unwrap_or(0)];
         self.source
@@ -203,7 +203,7 @@ impl<'a> Qcow2Header<'a> {
         };
         unpacked.map_err(|err: io::Error| match err.kind() {
             io::ErrorKind::OutOfMemory => MediaError::Read(err),
-            _ => damaged("a compressed cluster does not unpack"),
+            _ => damaged("a compressed cluster cannot be decompressed"),
         })?;
         Ok(data)
     }

@@ -117,7 +117,7 @@ fn what_cannot_be_taken_is_named_with_the_way_out() {
     let cases: [(&[&str], &str); 4] = [
         (
             &["-O", "vhdx"],
-            "is VHDX; raw disks, VHD and qcow2 are taken",
+            "is VHDX; only raw, VHD and qcow2 are supported",
         ),
         (&["-O", "vmdk"], "is VMDK"),
         (
@@ -151,10 +151,7 @@ fn what_cannot_be_taken_is_named_with_the_way_out() {
         .status();
     assert!(made.unwrap().success());
     let err = place.read(&child, u64::MAX).unwrap_err();
-    assert!(
-        err.to_string().contains("difference to another file"),
-        "{err}"
-    );
+    assert!(err.to_string().contains("has a backing file"), "{err}");
     let err = place.read(&whole, 1 << 20).unwrap_err();
     assert!(
         err.to_string().contains("1048576 bytes of content"),

@@ -56,7 +56,7 @@ pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, Me
             .read_exact_at(&mut footer, 0)
             .map_err(MediaError::Read)?;
         if &footer[..8] == FOOTER {
-            return Err(damaged("its footer is missing: the file was cut"));
+            return Err(damaged("its footer is missing: the file is truncated"));
         }
         return Ok(None);
     }
@@ -75,7 +75,7 @@ pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, Me
         DYNAMIC => dynamic(source, len, long(&footer, 16), size, target).map(Some),
         _ => Err(MediaError::Needs {
             form: FORM,
-            what: "is a difference to another one; merge the two first (qemu-img convert follows the chain)",
+            what: "is a differencing disk; merge it with its parent first (qemu-img convert follows the chain)",
         }),
     }
 }
@@ -91,22 +91,22 @@ fn dynamic(
     let mut header = [0; HEADER_BYTES];
     let inside = |at: u64, bytes: u64| at.checked_add(bytes).is_some_and(|end| end <= len);
     if !inside(header_at, HEADER_BYTES as u64) {
-        return Err(damaged("its header lies behind its end"));
+        return Err(damaged("its header is past the end of the file"));
     }
     source
         .read_exact_at(&mut header, header_at)
         .map_err(MediaError::Read)?;
     if &header[..8] != HEADER || checksum(&header, 36) != word(&header, 36) {
-        return Err(damaged("its header is none, or its checksum is wrong"));
+        return Err(damaged("its header or the header's checksum is invalid"));
     }
     let (table_at, entries) = (long(&header, 16), u64::from(word(&header, 28)));
     let block = u64::from(word(&header, 32));
     if !(SECTOR..=BLOCK_BYTES_MAX).contains(&block) || !block.is_power_of_two() {
-        return Err(damaged("its blocks have an impossible size"));
+        return Err(damaged("its blocks have an invalid size"));
     }
     let wanted = size.div_ceil(block);
     if entries < wanted || !inside(table_at, wanted * 4) {
-        return Err(damaged("its table of blocks is too short"));
+        return Err(damaged("its block table is too short"));
     }
     let mut table = vec![0; usize::try_from(wanted * 4).unwrap_or(0)];
     source
@@ -124,7 +124,7 @@ fn dynamic(
         // The last block may be truncated by the end of the disk.
         let some = usize::try_from(block.min(size - at)).unwrap_or(0);
         if !inside(start, bitmap_bytes + some as u64) {
-            return Err(damaged("a block lies behind its end"));
+            return Err(damaged("a block is past the end of the file"));
         }
         source
             .read_exact_at(&mut bitmap, start)

@@ -10,7 +10,7 @@ impl Ext4Reader {
     pub(super) fn runs(&self, inode: &Inode) -> Result<Vec<BlockRun>, Ext4ReadError> {
         let mut runs = Vec::new();
         if inode.flags & INLINE_FLAG != 0 {
-            return Err(Ext4ReadError::Feature("contents in inodes".to_owned()));
+            return Err(Ext4ReadError::Feature("inline data".to_owned()));
         }
         if inode.flags & EXTENTS_FLAG != 0 {
             self.extents(&inode.block, EXTENT_DEPTH_MAX + 1, &mut runs)?;
@@ -31,7 +31,7 @@ impl Ext4Reader {
                 || total > self.blocks
             {
                 return Err(Ext4ReadError::Damaged(
-                    "a file's blocks overlap or lie behind its end",
+                    "a file's blocks overlap or are past its end",
                 ));
             }
             before = run.logical + run.count;
@@ -47,12 +47,12 @@ impl Ext4Reader {
     ) -> Result<(), Ext4ReadError> {
         let (count, depth) = (usize::from(u16_at(node, 2)), u16_at(node, 6));
         if u16_at(node, 0) != 0xf30a || depth >= above || 12 + count * 12 > node.len() {
-            return Err(Ext4ReadError::Damaged("a tree of extents is none"));
+            return Err(Ext4ReadError::Damaged("an extent tree is invalid"));
         }
         // A file cannot have more runs than there are blocks. This stops a corrupt tree that
         // repeats nodes.
         if runs.len() as u64 > self.blocks {
-            return Err(Ext4ReadError::Damaged("a tree of extents has no end"));
+            return Err(Ext4ReadError::Damaged("an extent tree is too deep"));
         }
         for entry in node[12..12 + count * 12].chunks_exact(12) {
             if depth > 0 {

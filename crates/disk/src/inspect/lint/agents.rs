@@ -91,7 +91,7 @@ impl<'d> InstalledAgents<'d> {
             && !list.iter().any(|source| source == "Azure")
         {
             let list = list.join(", ");
-            let reason = format!("cloud-init looks for [{list}] only, and not for Azure");
+            let reason = format!("cloud-init uses only the data sources [{list}], not Azure");
             return obstacle(&format!("/{path}"), reason, "datasource_list: [ Azure ]");
         }
         if let Some(found) = self.units.mask("cloud-init.target")? {

@@ -17,8 +17,8 @@ const BELIEVED: [&str; 2] = [
 ];
 /// Drivers needed before the root is mounted: the bus and its disks.
 const EARLY: [(&str, &str); 2] = [
-    ("hv_vmbus", "the bus of Hyper-V"),
-    ("hv_storvsc", "the disks of Hyper-V"),
+    ("hv_vmbus", "the Hyper-V bus"),
+    ("hv_storvsc", "Hyper-V disks"),
 ];
 const NETWORK: &str = "hv_netvsc";
 
@@ -57,7 +57,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
                         findings.push(LintFinding::error(
                             "gen2-boot",
                             path,
-                            "it is neither a unified kernel image nor is a grub beside it, so it finds no kernel",
+                            "it is not a unified kernel image and has no GRUB next to it, so it cannot find a kernel",
                             "install the distribution's signed grub (grub-efi-amd64-signed) into the removable path",
                         ));
                     }
@@ -69,7 +69,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
             findings.push(LintFinding::error(
                 "gen2-boot",
                 "EFI system partition",
-                format!("a generation 2 machine finds nothing to start: {why}"),
+                format!("a generation 2 VM has nothing to boot: {why}"),
                 "put a loader at EFI/BOOT/BOOTX64.EFI (grub-install --removable); Azure keeps no boot entries of an image",
             ));
             boot.uefi = Err(why);
@@ -82,7 +82,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
             "kernel",
             "/boot",
             "there is no kernel (vmlinuz-*)",
-            "install one, for instance linux-image-cloud-amd64",
+            "install one, such as linux-image-cloud-amd64",
         )),
         Ok(None) => {}
         Err(err) => findings.push(super::unreadable("the kernel", &err)),
@@ -109,7 +109,7 @@ fn loader(disk: &DiskReader) -> Result<(&'static str, Vec<u8>), String> {
         };
         match uki::sections(&bytes) {
             Ok(_) if uki::machine(&bytes) == Some(machine) => return Ok((path, bytes)),
-            Ok(_) => why = format!("{path} is for another machine"),
+            Ok(_) => why = format!("{path} is for another architecture"),
             Err(err) => why = format!("{path}: {err}"),
         }
     }
@@ -190,12 +190,14 @@ fn drivers(kernel: &InstalledKernel, boot: &mut DetectedBoot, findings: &mut Vec
                 findings.push(LintFinding::warning(
                     "hyperv-drivers",
                     &place,
-                    format!("whether it drives {what} ({name}) before the root is mounted cannot be told: {why}"),
+                    format!("cannot determine whether it supports {what} ({name}) before the root is mounted: {why}"),
                     "look yourself: lsinitramfs /boot/initrd.img-* | grep hv_",
                 ));
                 continue;
             }
-            DriverLocation::Later => "only a module on the root, which is behind it",
+            DriverLocation::Later => {
+                "only a module on the root file system, which cannot be mounted without it"
+            }
             DriverLocation::Missing => "neither built in nor among its modules",
         };
         boot.scsi = false;
@@ -213,7 +215,7 @@ fn drivers(kernel: &InstalledKernel, boot: &mut DetectedBoot, findings: &mut Vec
             format!(
                 "{NETWORK}, which drives Azure's network, is neither built in nor among its modules"
             ),
-            "install a kernel with Hyper-V support, for instance linux-image-cloud-amd64",
+            "install a kernel with Hyper-V support, such as linux-image-cloud-amd64",
         ));
     }
     let early = |name: &str| kernel.driver(name) == DriverLocation::Early;
@@ -259,8 +261,8 @@ fn console(kernel: &InstalledKernel, place: &str, findings: &mut Vec<LintFinding
         findings.push(LintFinding::error(
             "root-by-id",
             place,
-            format!("it looks for its root at {device}, and Azure names disks otherwise"),
-            "root=UUID=... : update-grub writes it so unless GRUB_DISABLE_LINUX_UUID is set",
+            format!("it looks for its root at {device}, but Azure uses different device names"),
+            "use root=UUID=..., which update-grub writes unless GRUB_DISABLE_LINUX_UUID is set",
         ));
     }
 }
@@ -275,7 +277,7 @@ impl DetectedBoot {
             },
             match self.bios {
                 true => FeatureFit::yes("V1", "BIOS"),
-                false => FeatureFit::no("V1", "the disk has nothing for BIOS to start"),
+                false => FeatureFit::no("V1", "the disk has no BIOS boot loader"),
             },
         ]
     }
@@ -288,7 +290,7 @@ impl DetectedBoot {
             .is_some_and(|name| BELIEVED.contains(&name));
         let unsigned = match self.signed.as_deref() {
             Some("") => "its loader is not signed",
-            _ => "its loader is signed by an authority that Azure's firmware does not know",
+            _ => "its loader is signed by an authority that Azure's firmware does not trust",
         };
         let trusted = match (&self.uefi, believed) {
             (Err(_), _) => FeatureFit::no("TrustedLaunch", "it needs generation 2"),
@@ -303,11 +305,12 @@ impl DetectedBoot {
             (Ok(()), false, _) => FeatureFit::no("ConfidentialVM", unsigned),
             (Ok(()), true, false) => FeatureFit::no(
                 "ConfidentialVM",
-                "its kernel is no guest of SEV-SNP or TDX (sev_guest, tdx_guest)",
+                "its kernel has no guest support for SEV-SNP or TDX (sev_guest, tdx_guest)",
             ),
-            (Ok(()), true, true) => {
-                FeatureFit::yes("ConfidentialVM", "its kernel is a guest of SEV-SNP or TDX")
-            }
+            (Ok(()), true, true) => FeatureFit::yes(
+                "ConfidentialVM",
+                "its kernel has guest support for SEV-SNP or TDX",
+            ),
         };
         let standard = match (&self.uefi, self.bios) {
             (Err(why), false) => FeatureFit::no("Standard", why),
@@ -323,12 +326,14 @@ impl DetectedBoot {
                 true => FeatureFit::yes("SCSI", ""),
                 false => FeatureFit::no(
                     "SCSI",
-                    "hv_vmbus and hv_storvsc must be there before the root is",
+                    "hv_vmbus and hv_storvsc must be loaded before the root is mounted",
                 ),
             },
             match &self.nvme {
                 Ok(()) if self.scsi => FeatureFit::yes("NVMe", ""),
-                Ok(()) => FeatureFit::no("NVMe", "hv_vmbus must be there before the root is"),
+                Ok(()) => {
+                    FeatureFit::no("NVMe", "hv_vmbus must be loaded before the root is mounted")
+                }
                 Err(why) => FeatureFit::no("NVMe", why),
             },
         ]

@@ -13,21 +13,21 @@ const SHADOW: &str = "etc/shadow";
 const LEFT: [(&str, &str); 8] = [
     (
         "var/lib/cloud/instance",
-        "cloud-init takes the machine for one that it has set up already",
+        "cloud-init treats the VM as already provisioned",
     ),
     (
         "var/lib/waagent/provisioned",
-        "the agent takes the machine for one that it has set up already",
+        "the agent treats the VM as already provisioned",
     ),
     ("var/log/waagent.log", "it is another machine's log"),
-    ("root/.bash_history", "it is a user's history"),
+    ("root/.bash_history", "it is a user's shell history"),
     (
         "var/lib/systemd/random-seed",
-        "all machines start with the same random seed",
+        "all VMs start with the same random seed",
     ),
     (
         "var/lib/systemd/credential.secret",
-        "all machines share one secret for their credentials",
+        "all VMs share one secret for their credentials",
     ),
     (
         "var/lib/dhcp/dhclient.leases",
@@ -49,14 +49,14 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
         Some(id) if !matches!(id.trim(), "" | UNINITIALIZED) => found.push(LintFinding::error(
             "machine-id",
             format!("/{MACHINE_ID}"),
-            "every machine of this image would have the same id, and with it the same DHCP identity",
+            "every VM from this image would have the same machine ID, and therefore the same DHCP identity",
             "truncate -s 0 /etc/machine-id as the last step",
         )),
         Some(_) => {}
         None => found.push(LintFinding::warning(
             "machine-id",
             format!("/{MACHINE_ID}"),
-            "it is not there, so the id of a machine with a read-only /etc is another one at every boot",
+            "it is missing, so a VM with a read-only /etc gets a new machine ID at every boot",
             ": > /etc/machine-id as the last step",
         )),
     }
@@ -69,7 +69,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
         found.push(LintFinding::error(
             "machine-id",
             format!("/{dbus}"),
-            "it is an id of its own, which every machine of this image would have",
+            "it is a separate ID that every VM from this image would share",
             "ln -sf /etc/machine-id /var/lib/dbus/machine-id",
         ));
     }
@@ -78,7 +78,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             found.push(LintFinding::error(
                 "host-keys",
                 format!("/{SSH}/{name}"),
-                "every machine of this image would have the same host key, and anyone with the image has it too",
+                "every VM from this image would have the same host key, and anyone with the image has it too",
                 "run `rm /etc/ssh/ssh_host_*` in the last step; cloud-init and waagent generate new keys",
             ));
         }
@@ -92,7 +92,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             let what = if password.is_empty() {
                 "no password at all"
             } else {
-                "a password that is the same on every machine"
+                "a password that is the same on every VM"
             };
             found.push(LintFinding::error(
                 "passwords",
@@ -112,8 +112,8 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             found.push(LintFinding::warning(
                 "leftovers",
                 format!("/{keys}"),
-                "anyone with this key can log in to every machine of this image",
-                "remove it unless that is meant",
+                "anyone with this key can log in to every VM from this image",
+                "remove it unless that is intended",
             ));
         }
     }

@@ -23,7 +23,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         (None, UploadMethod::AsIs) => found.push(LintFinding::error(
             "vhd-fixed",
             file,
-            "it has no VHD footer: Azure takes a fixed VHD only",
+            "it has no VHD footer: Azure accepts only fixed VHDs",
             "oast image export NAME --format vhd, or qemu-img convert -O vpc -o subformat=fixed,force_size",
         )),
         (_, UploadMethod::Exported) => {}
@@ -33,11 +33,11 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-aligned",
             file,
             format!(
-                "the disk has {} bytes, which is not a whole number of MiB: Azure refuses it",
+                "the disk has {} bytes, which is not a whole number of MiB: Azure rejects it",
                 disk.len
             ),
             format!(
-                "grow it before it becomes a VHD: truncate -s {} FILE",
+                "enlarge it before converting it to a VHD: truncate -s {} FILE",
                 disk.len.next_multiple_of(ALIGNMENT)
             ),
         ));
@@ -47,7 +47,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-allowed",
             file,
             format!(
-                "the disk has {} bytes; an upload has at least 20 MiB",
+                "the disk has {} bytes; an upload must be at least 20 MiB",
                 disk.len
             ),
             "make the disk larger",
@@ -58,17 +58,17 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             "size-allowed",
             file,
             format!(
-                "the disk has {} GiB; one to start from has at most 4,095",
+                "the disk has {} GiB; an OS disk can have at most 4,095",
                 disk.len / GIB
             ),
-            "make it smaller; it grows on the machine to what the disk there has",
+            "shrink it; it grows to the size of the VM's disk at boot",
         ));
     }
     match &disk.table {
         PartitionTable::None { why } => found.push(LintFinding::error(
             "partition-table",
             "partition table",
-            format!("there is none that can be read: {why}"),
+            format!("none is readable: {why}"),
             "rebuild the image; a bare file system does not boot",
         )),
         PartitionTable::Gpt {
@@ -76,8 +76,8 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         } => found.push(LintFinding::warning(
             "partition-table",
             "the GPT at the end of the disk",
-            format!("it is not the one at the start: {why}"),
-            "sgdisk --move-second-header FILE, after the disk has its last size",
+            format!("it differs from the primary GPT: {why}"),
+            "sgdisk --move-second-header FILE, after the disk has its final size",
         )),
         _ => {}
     }
@@ -86,7 +86,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             found.push(LintFinding::warning(
                 "partition-aligned",
                 format!("partition {}", place + 1),
-                format!("it starts at byte {}, which is not a whole MiB: every write costs two on Azure's disks", partition.start),
+                format!("it starts at byte {}, which is not aligned to 1 MiB: this doubles the writes on Azure disks", partition.start),
                 "partition the disk with 1 MiB alignment (2,048 sectors)",
             ));
         }
@@ -115,7 +115,7 @@ fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
         found.push(LintFinding::error(
             "vhd-fixed",
             place,
-            format!("it states a {what} disk: Azure takes a fixed one only"),
+            format!("it declares a {what} disk: Azure accepts only fixed VHDs"),
             fix,
         ));
     }
@@ -124,7 +124,7 @@ fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
             "vhd-fixed",
             place,
             format!(
-                "it states {} bytes, the disk in front of it has {}",
+                "it declares {} bytes, but the disk has {}",
                 footer.size, disk.len
             ),
             fix,

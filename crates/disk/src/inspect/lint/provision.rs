@@ -65,7 +65,7 @@ pub fn check(
         findings.push(LintFinding::warning(
             "no-swap",
             WAAGENT_CONF,
-            "swap is to be on the temporary disk, which nothing formats",
+            "swap is configured on the temporary disk, which nothing formats",
             "ResourceDisk.Format=y, or cloud-init's mounts",
         ));
     }
@@ -73,7 +73,7 @@ pub fn check(
         findings.push(LintFinding::warning(
             "leftovers",
             MONITOR_AGENT,
-            "Azure does not support copies of a machine that has Azure Monitor Agent",
+            "Azure does not support copies of a VM that has Azure Monitor Agent",
             "remove it, and let the fleet install it",
         ));
     }
@@ -82,7 +82,7 @@ pub fn check(
         findings.push(LintFinding::error(
             "network-dhcp",
             "/etc",
-            "no enabled service asks for an address by DHCP (systemd-networkd, ifupdown, netplan, NetworkManager, cloud-init)",
+            "no enabled service requests a DHCP address (systemd-networkd, ifupdown, netplan, NetworkManager, cloud-init)",
             "enable systemd-networkd, and write /etc/systemd/network/80-dhcp.network with [Match] Type=ether and [Network] DHCP=yes",
         ));
     }

@@ -9,7 +9,7 @@ const FSTAB: &str = "etc/fstab";
 /// Where installers put a swap file.
 const SWAP_FILES: [&str; 4] = ["swapfile", "swap.img", "var/swap", "var/swapfile"];
 const UNITS: [&str; 2] = ["etc/systemd/system", "usr/lib/systemd/system"];
-const SWAP_FIX: &str = "take it out of the image; swap belongs on Azure's temporary disk (waagent: ResourceDisk.EnableSwap, or cloud-init's mounts)";
+const SWAP_FIX: &str = "remove it from the image; swap belongs on Azure's temporary disk (waagent: ResourceDisk.EnableSwap, or cloud-init's mounts)";
 /// Files that grow the root partition to the size of the VM's disk, each with the unit that uses it.
 const GROWERS: [(&str, Option<&str>); 5] = [
     ("usr/bin/growpart", Some("cloud-init-local.service")),
@@ -68,8 +68,8 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             found.push(LintFinding::error(
                 "root-by-id",
                 at,
-                format!("{mount} is looked for at {device}, and Azure names disks otherwise, even from one boot to the next"),
-                "UUID=... or LABEL=... (blkid says which)",
+                format!("{mount} is mounted from {device}, but device names on Azure differ and can change between boots"),
+                "use UUID=... or LABEL=... (blkid shows them)",
             ));
         }
     }
@@ -91,7 +91,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             found.push(LintFinding::error(
                 "no-swap",
                 format!("/{path}"),
-                "it is a unit that swaps",
+                "it is a swap unit",
                 SWAP_FIX,
             ));
         }
@@ -112,7 +112,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
         found.push(LintFinding::warning(
             "root-grows",
             "root file system",
-            "nothing makes it as large as the machine's disk at first boot",
+            "nothing grows it to the size of the VM's disk at first boot",
             "install cloud-init and cloud-guest-utils, or systemd-repart with a repart.d file and x-systemd.growfs in /etc/fstab",
         ));
     }

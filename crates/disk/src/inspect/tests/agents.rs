@@ -151,10 +151,10 @@ fn an_agent_that_will_not_run_counts_as_missing() {
             ],
             "requires a.service",
         ),
-        (&[NO_CLOUD], "not for Azure"),
+        (&[NO_CLOUD], "not Azure"),
         (
             &[NO_CLOUD, (CONF, "Provisioning.Agent=auto\n")],
-            "not for Azure",
+            "not Azure",
         ),
         (&[NO_CLOUD, (CONF, "Provisioning.Agent=waagent\n")], ""),
         (&[without_cloud_init], "leaves provisioning to cloud-init"),
