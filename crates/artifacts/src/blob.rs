@@ -242,7 +242,7 @@ impl ArtifactStore {
                     digest: manifest.digest(),
                     path: self.object_path(StoreObject::Manifest(manifest.digest())),
                     reason: format!("chunk {index} has {} bytes", raw.len()),
-                    remedy: "the writer of this blob was faulty, make the blob again",
+                    remedy: "the blob was written incorrectly; create it again",
                 });
             }
             file.write_all_at(&raw, index as u64 * CHUNK_BYTES as u64)

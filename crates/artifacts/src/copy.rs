@@ -65,7 +65,7 @@ fn copy_content(
             digest: object.digest(),
             path: format!("{}/{name}", from.location()).into(),
             reason,
-            remedy: "it was not copied; remove it and run the bake again, then it is stored afresh",
+            remedy: "it was not copied; remove it and run the bake again to recreate it",
         })?;
     to.put(&name, bytes, WriteCondition::Always)?;
     if let Some(at) = info.trashed

@@ -88,10 +88,10 @@ pub struct ReadLogs {
 pub enum LogSegmentError {
     #[error("{part:?} cannot name a log; use letters, digits, '.', '_' and '-'")]
     Name { part: String },
-    #[error("the log {path} exists; an attempt writes its log once")]
+    #[error("the log {path} already exists; an attempt writes its log once")]
     Exists { path: Utf8PathBuf },
     #[error(
-        "the log {path} is damaged at byte {offset}; read on from a later offset or accept the gap"
+        "the log {path} is damaged at byte {offset}; resume from a later offset or accept the gap"
     )]
     Damaged { path: Utf8PathBuf, offset: u64 },
     #[error("the log {path} is full")]
@@ -269,7 +269,7 @@ impl LogWriter {
             self.dropped += 1;
             if self.dropped == 1 {
                 let note = format!(
-                    "the log is full at {MAX_SEGMENT_BYTES} bytes; what follows was dropped"
+                    "the log is full at {MAX_SEGMENT_BYTES} bytes; later output was dropped"
                 );
                 self.record(time_ms, step, LogStream::Engine, note.as_bytes())?;
             }

@@ -29,7 +29,7 @@ pub struct BlobManifest {
 pub enum ManifestError {
     #[error("the record does not start like a manifest")]
     Magic,
-    #[error("the record has chunks of {0} bytes, this version reads {CHUNK_BYTES}")]
+    #[error("the record has chunks of {0} bytes, but this version reads {CHUNK_BYTES}")]
     ChunkSize(u32),
     #[error("a blob of {len} bytes cannot have {chunks} chunks")]
     Count { len: u64, chunks: u64 },

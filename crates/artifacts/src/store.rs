@@ -64,7 +64,9 @@ const SHARDS: &[u8; 16] = b"0123456789abcdef";
 /// A store error. Every variant names the path and suggests a fix.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    #[error("no space left for {path}; free some on that file system or move the artifact store")]
+    #[error(
+        "no space left for {path}; free up space on that file system or move the artifact store"
+    )]
     NoSpace { path: Utf8PathBuf },
     #[error(
         "{path} cannot be written; give this user write access to the artifact store or mount it writable"
@@ -82,7 +84,7 @@ pub enum StoreError {
         err: io::Error,
     },
     #[error(
-        "{what} {digest} is not in the artifact store ({path}); it was removed or another store was meant, make it again or point to the right store"
+        "{what} {digest} is not in the artifact store ({path}); it was removed, or this is the wrong store; recreate it or configure the correct store"
     )]
     Missing {
         what: &'static str,
@@ -112,7 +114,7 @@ pub enum StoreError {
     },
     #[error("the artifact store failed")]
     Backend(#[source] BackendError),
-    #[error("the artifact store is being migrated; collect garbage after that has ended")]
+    #[error("the artifact store is being migrated; collect garbage after the migration ends")]
     Migrating,
 }
 

@@ -86,13 +86,13 @@ pub enum TreeError {
     Path(#[from] InvalidPath),
     #[error("{path} is in the tree twice")]
     Twice { path: String },
-    #[error("{inner} lies under {outer}, which is not a folder")]
+    #[error("{inner} is under {outer}, which is not a directory")]
     UnderFile { outer: String, inner: String },
-    #[error("{path:?} is not valid UTF-8; rename it, file names in a source tree are text")]
-    NotText { path: std::path::PathBuf },
     #[error(
-        "{path} is neither a file nor a folder nor a symbolic link; leave it out of the source tree"
+        "{path:?} is not valid UTF-8; rename it, because a source tree requires UTF-8 file names"
     )]
+    NotText { path: std::path::PathBuf },
+    #[error("{path} is not a file, directory or symbolic link; remove it from the source tree")]
     Special { path: Utf8PathBuf },
     #[error("tree {tree} cannot be read by this version: {reason}")]
     Record { tree: Digest, reason: String },
@@ -268,7 +268,7 @@ pub fn normal_path(path: &str) -> Result<(), InvalidPath> {
         return bad("it is absolute");
     }
     if path.contains('\0') {
-        return bad("it has a zero byte");
+        return bad("it contains a NUL byte");
     }
     if path.split('/').any(|part| matches!(part, "" | "." | "..")) {
         return bad("it has an empty part, '.' or '..'");
@@ -420,7 +420,7 @@ impl ArtifactStore {
             rmp_serde::from_slice(&record).map_err(|err| broken(err.to_string()))?;
         if list.version != VERSION {
             return Err(broken(format!(
-                "it has version {}, this one reads {VERSION}",
+                "it has version {}, but this program reads {VERSION}",
                 list.version
             )));
         }
@@ -554,7 +554,7 @@ impl ArtifactStore {
                         .map_err(io("set the mode of"))?;
                 }
                 EntryKind::Symlink { target } => {
-                    symlink(target, &path).map_err(io("make the link"))?
+                    symlink(target, &path).map_err(io("create the link"))?
                 }
                 EntryKind::EmptyFolder => make_folder(&path)?,
             }
@@ -591,7 +591,7 @@ impl ArtifactStore {
                     .and_then(|size| pack.get(start..start.checked_add(size)?))
                     .ok_or_else(|| TreeError::Record {
                         tree: *chunk,
-                        reason: format!("{path} lies outside its pack"),
+                        reason: format!("{path} is outside its pack"),
                     })?;
                 out.write_all(part).map_err(write)
             }
@@ -608,7 +608,7 @@ impl ArtifactStore {
 
 fn make_folder(path: &Utf8Path) -> Result<(), TreeError> {
     fs::create_dir_all(path).map_err(|err| TreeError::Io {
-        action: "make the folder",
+        action: "create the directory",
         path: path.to_owned(),
         err,
     })

@@ -32,14 +32,14 @@ struct DsseSignature {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvelopeError {
     /// The input is not a well-formed envelope.
-    #[error("it is no signed envelope (DSSE): {0}")]
+    #[error("it is not a signed envelope (DSSE): {0}")]
     Form(String),
     /// The payload has an unexpected type.
     #[error("the envelope holds `{0}`, not {IN_TOTO}")]
     Type(String),
     /// No signature is from a known key.
     #[error(
-        "none of its signatures was made with the key {key}; it names {named}. Either it was changed, or another key is the right one"
+        "none of its signatures was made with the key {key}; it names {named}. Either it was modified, or this is the wrong key"
     )]
     Signature {
         /// The key that was tried.

@@ -25,14 +25,14 @@ const KEY_BYTES: usize = 32;
 pub enum SigningKeyError {
     /// The text has no PEM block with this label.
     #[error(
-        "it has no `-----BEGIN {0}-----` block; make one with `openssl genpkey -algorithm ed25519`, and the public one with `openssl pkey -pubout`"
+        "it has no `-----BEGIN {0}-----` block; generate one with `openssl genpkey -algorithm ed25519`, and the public key with `openssl pkey -pubout`"
     )]
     NoPem(&'static str),
     /// The PEM block holds a different type of key.
-    #[error("it is no ed25519 key, the only kind that is used here")]
+    #[error("it is not an ed25519 key, the only supported type")]
     Other,
     /// The system's random number generator failed.
-    #[error("the machine gives no random bytes")]
+    #[error("the system's random number generator is unavailable")]
     Random,
 }
 

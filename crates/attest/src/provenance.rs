@@ -124,10 +124,10 @@ pub struct BuildMetadata {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StatementError {
     /// The payload is not a well-formed statement.
-    #[error("what was signed is no in-toto statement: {0}")]
+    #[error("the signed payload is not an in-toto statement: {0}")]
     Form(String),
     /// A statement of another kind.
-    #[error("what was signed is {0}, not SLSA provenance v1 of a disk")]
+    #[error("the signed payload is {0}, not SLSA provenance v1 of a disk")]
     Kind(String),
 }
 

@@ -37,11 +37,11 @@ pub enum VerifyError {
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// The statement does not list this subject.
-    #[error("the statement says nothing of {0}: it belongs to something else")]
+    #[error("the statement does not mention {0}: it describes a different artifact")]
     NoSubject(&'static str),
     /// A subject's digest differs from the signed one.
     #[error(
-        "{name} is not what was signed: its {algorithm} is {found}, the statement says {signed}"
+        "{name} is not what was signed: its {algorithm} is {found}, but the statement says {signed}"
     )]
     Differs {
         /// The subject's name.

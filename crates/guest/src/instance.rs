@@ -21,7 +21,7 @@ use crate::store::{self, StoredRelease};
 use crate::sys::{self, failed, lock};
 use crate::{hosts, settings, systemd};
 
-const NO_COUNTER: &str = "it has no counter of requests yet; `metrics.requests` can name one";
+const NO_COUNTER: &str = "it has no request counter yet; `metrics.requests` can name one";
 const TALLY_FILE: &str = "tally";
 const MODIFIED_FILE: &str = "modified";
 

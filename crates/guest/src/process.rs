@@ -86,7 +86,7 @@ pub(crate) fn missing_program_hint(program: &str) -> &'static str {
     } else if program.contains('/') {
         "check the path, and the interpreter in its first line"
     } else {
-        "give its full path, or use `sh -c '...'` for a command of the shell"
+        "give its full path, or use `sh -c '...'` for a shell built-in"
     }
 }
 

@@ -74,7 +74,7 @@ impl RequestHandler {
         let request: GuestRequest = frame::decode(&body).map_err(|_| {
             let version = env!("CARGO_PKG_VERSION");
             let message = format!(
-                "the image's daemon ({version}) does not know this request; bake the image again"
+                "the image's daemon ({version}) does not support this request; bake the image again"
             );
             refusal(GuestRefusalKind::Unsupported, message)
         })?;

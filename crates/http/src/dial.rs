@@ -44,7 +44,7 @@ pub enum HttpDialError {
     ProxyUnavailable { proxy: String, reason: String },
     #[error("the proxy {proxy} requires valid credentials: check USER:PASSWORD@ in its URL")]
     ProxyCredentials { proxy: String },
-    #[error("the proxy {proxy} answered {response}")]
+    #[error("the proxy {proxy} responded with {response}")]
     ProxyRefusal { proxy: String, response: String },
     #[error("it is {0}, which the operator's rules for outbound connections do not allow")]
     Blocked(EgressRefusal),

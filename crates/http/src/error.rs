@@ -16,7 +16,7 @@ pub enum HttpError {
     #[error("cannot connect to {host}: {reason}")]
     Connect { host: String, reason: String },
     /// The connection broke. The server may have executed the request.
-    #[error("the connection to {host} broke: {reason}")]
+    #[error("the connection to {host} was interrupted: {reason}")]
     Broken {
         host: String,
         reason: String,

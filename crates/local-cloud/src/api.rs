@@ -77,9 +77,9 @@ impl tonic::service::Interceptor for TokenGuard {
         match given.and_then(|v| v.strip_prefix("Bearer ")) {
             Some(token) if self.0.matches(token.as_bytes()) => Ok(request),
             Some(_) => Err(Status::unauthenticated(
-                "the bearer token is not this cloud's",
+                "the bearer token is not valid for this cloud",
             )),
-            None => Err(Status::unauthenticated("the call carries no bearer token")),
+            None => Err(Status::unauthenticated("the request has no bearer token")),
         }
     }
 }

@@ -171,10 +171,10 @@ impl BackendPool {
             match answer {
                 Ok(Ok(stream)) => return Some((stream, entered)),
                 Ok(Err(err)) => {
-                    tracing::debug!(instance = %entered.backend.id, %err, "Instance refused a connection; another is tried.");
+                    tracing::debug!(instance = %entered.backend.id, %err, "Instance refused a connection; trying another.");
                 }
                 Err(_) => {
-                    tracing::debug!(instance = %entered.backend.id, "Instance did not take a connection in time; another is tried.");
+                    tracing::debug!(instance = %entered.backend.id, "Instance did not accept a connection in time; trying another.");
                 }
             }
             entered.backend.record_refusal();
@@ -232,10 +232,10 @@ fn hint(err: &io::Error) -> &'static str {
             "another program listens there; stop it or give the set another `listen` address"
         }
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 need more rights; give the set a higher port"
+            "ports below 1024 require privileges; give the set a higher port"
         }
         io::ErrorKind::AddrNotAvailable => "this machine has no such address",
-        _ => "the system refused",
+        _ => "the operating system refused the request",
     }
 }
 
@@ -256,7 +256,7 @@ pub async fn run(
         let client = match accepted {
             Ok((client, _)) => client,
             Err(err) => {
-                tracing::warn!(%err, "Balancer could not accept; it pauses.");
+                tracing::warn!(%err, "Load balancer cannot accept connections; pausing.");
                 pool.clock.sleep(ACCEPT_PAUSE).await;
                 continue;
             }

@@ -56,7 +56,7 @@ pub enum CloudError {
     #[error("{0} was deleted after this operation")]
     Gone(String),
     /// Another operation already created the resource.
-    #[error("{0} exists already")]
+    #[error("{0} already exists")]
     Exists(String),
     /// The resource changed since the caller read it.
     #[error("{what} has etag {current} now; read it again before retrying")]
@@ -82,7 +82,7 @@ pub enum CloudError {
     #[error("{0}")]
     Conflict(String),
     /// The record could not be made durable; nothing was changed.
-    #[error("the change could not be made durable, so it was not made")]
+    #[error("the change could not be saved, so it was not applied")]
     Store(#[from] CloudStoreError),
     /// The image is unavailable.
     #[error(transparent)]
@@ -515,7 +515,7 @@ impl LocalCloud {
             let set = CloudSet::new(record, slot.ok_or_else(String::new));
             let view = set.view();
             set.publish();
-            tracing::info!(set = %name, address = ?view.address, "Scale set made.");
+            tracing::info!(set = %name, address = ?view.address, "Scale set created.");
             self.sets.insert(name, set);
             return Ok((view, true));
         };
@@ -711,7 +711,7 @@ impl LocalCloud {
                 .save(move |s| s.prune_guest_state(&record))
                 .await
             {
-                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "The state of a replaced machine could not be removed.");
+                tracing::warn!(set = %identity.set, instance = %identity.id, %err, "The state of a replaced instance could not be removed.");
             }
         }
         if instance.on_report(report) {

@@ -48,7 +48,7 @@ pub struct HealthVerdict {
 pub(super) enum CheckError {
     #[error("connection refused")]
     Refused,
-    #[error("no answer within {} ms", .0.as_millis())]
+    #[error("no response within {} ms", .0.as_millis())]
     Timeout(Duration),
     #[error("connection failed: {0}")]
     Io(io::ErrorKind),

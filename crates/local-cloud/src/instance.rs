@@ -136,7 +136,7 @@ impl SandboxRuntime {
             cgroup::sweep(&farm).map_err(|f| BootError::system("sweep control groups", f))?;
         } else {
             tracing::info!(
-                "This host gives instances no control groups; their enabled units are run."
+                "This host provides no control groups for instances; running their enabled units instead."
             );
         }
         remove_tree(&folder).map_err(|err| BootError::system(format!("empty {folder}"), err))?;
@@ -148,7 +148,7 @@ impl SandboxRuntime {
                     .to_owned(),
             ),
             (_, Err(fault)) => Some(format!(
-                "this host gives instances no control groups ({fault}); run Oast as root, under its systemd units, or with `systemd-run --user --scope -p Delegate=yes`"
+                "this host provides no control groups for instances ({fault}); run Oast as root, under its systemd units, or with `systemd-run --user --scope -p Delegate=yes`"
             )),
             (_, Ok(())) => None,
         };
@@ -191,7 +191,7 @@ impl Drop for InstanceFiles {
         let folder = std::mem::take(&mut self.folder);
         self.tasks.detach("remove root", move || {
             if let Err(err) = remove_tree(&folder) {
-                tracing::warn!(%folder, %err, "What an instance wrote could not be removed.");
+                tracing::warn!(%folder, %err, "The files that an instance wrote could not be removed.");
             }
         });
     }
@@ -365,7 +365,7 @@ impl ReadySandbox {
         });
         let overlay =
             OverlayMount::prepare(upper.as_std_path(), self.lowers.clone(), self.host.idmap)
-                .map_err(|fault| BootError::system("make the instance's root", fault))?;
+                .map_err(|fault| BootError::system("create the instance's root", fault))?;
         let hostname = hostname(&self.spec.set, &self.spec.id);
         personalize(&overlay, &hostname, self.host.idmap)
             .map_err(|err| BootError::system("write the instance's host name", err))?;
@@ -416,7 +416,10 @@ impl ReadySandbox {
         let tail = console::capture(&self.host.tasks, &mut sandbox, console);
         let namespace = sandbox.namespace.take();
         let namespace = namespace.ok_or_else(|| {
-            BootError::system("start the instance", tail.exit_reason("it ended at once"))
+            BootError::system(
+                "start the instance",
+                tail.exit_reason("it exited immediately"),
+            )
         })?;
         let dialer = NamespaceDialer::enter(namespace)
             .await
@@ -504,7 +507,7 @@ impl PreparedBoot for ReadySandbox {
             };
             let live = match first {
                 Err(err) if fall_back => {
-                    tracing::warn!(%err, "The image's init does not run here; enabled units are used from now on.");
+                    tracing::warn!(%err, "The image's init cannot run here; using its enabled units from now on.");
                     self.host.init_failed.store(true, Ordering::Release);
                     self.boot(BootMode::Units).await?
                 }

@@ -31,7 +31,7 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 #[derive(Debug, thiserror::Error)]
 pub enum LayerError {
     /// The reference is not a digest.
-    #[error("{0:?} is no digest of a layer manifest")]
+    #[error("{0:?} is not a layer manifest digest")]
     Digest(String),
     /// The manifest cannot be read.
     #[error("read layer manifest {digest}")]
@@ -160,7 +160,7 @@ impl StoreLayers {
             err: Box::new(err),
         })?;
         for what in skipped {
-            tracing::debug!(digest, path = %what.path, what = what.what, "Part of a layer was left out.");
+            tracing::debug!(digest, path = %what.path, what = what.what, "Part of a layer was skipped.");
         }
         *is_whole = true;
         Ok(root)
@@ -201,7 +201,7 @@ impl LayerSource for PlainFolders {
             if root.is_dir() {
                 Ok(root)
             } else {
-                Err(format!("{root} is no folder"))
+                Err(format!("{root} is not a directory"))
             }
         };
         layers.iter().map(find).collect()

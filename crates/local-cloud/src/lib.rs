@@ -200,7 +200,7 @@ pub enum StartError {
     #[error("open the durable state")]
     Store(#[from] CloudStoreError),
     /// The stored state cannot be loaded.
-    #[error("take up the durable state")]
+    #[error("restore the durable state")]
     Cloud(#[from] CloudError),
     /// Instances cannot get their own ID range.
     #[error("find ids for instances")]
@@ -209,7 +209,7 @@ pub enum StartError {
     #[error("open the artifact store")]
     Artifacts(#[from] artifacts::FarmArtifactsError),
     /// Instances cannot be run here.
-    #[error("get ready to run instances")]
+    #[error("prepare to run instances")]
     Runtime(#[from] BootError),
     /// An operating system error.
     #[error("{doing}")]
@@ -297,7 +297,7 @@ pub async fn start(
     process: &ProcessContext,
 ) -> Result<RunningCloud, StartError> {
     let part = process.health.part("local cloud");
-    part.not_ready("taking up the durable state");
+    part.not_ready("restoring the durable state");
     let lock = DirLock::acquire(
         config.data_dir.as_std_path(),
         "local cloud",
@@ -346,7 +346,7 @@ pub async fn start(
     let at = config.data_dir.join("address");
     std::fs::write(&at, format!("{address}\n")).map_err(system(&format!("write {at}")))?;
     part.ready();
-    tracing::info!(%address, data_dir = %config.data_dir, "Local cloud serves.");
+    tracing::info!(%address, data_dir = %config.data_dir, "Local cloud is ready.");
     Ok(RunningCloud {
         address,
         handle,

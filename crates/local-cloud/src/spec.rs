@@ -127,19 +127,22 @@ impl LocalHealthCheck {
         if self.path.bytes().any(|b| b <= b' ' || b == 0x7f) {
             return Err(InvalidSpec::new(
                 "health.path",
-                "holds a space or a control character",
+                "contains a space or a control character",
             ));
         }
         if !(100..=599).contains(&self.status) {
             return Err(InvalidSpec::new("health.status", "must be 100 to 599"));
         }
         if self.interval < CHECK_INTERVAL_MIN {
-            return Err(InvalidSpec::new("health.interval", "must be 10 ms or more"));
+            return Err(InvalidSpec::new(
+                "health.interval",
+                "must be at least 10 ms",
+            ));
         }
         if self.timeout.is_zero() || self.healthy_after == 0 || self.unhealthy_after == 0 {
             return Err(InvalidSpec::new(
                 "health",
-                "time-out and counts must not be 0",
+                "timeout and counts must not be 0",
             ));
         }
         Ok(())
@@ -206,7 +209,10 @@ impl LocalSetSpec {
             return Err(InvalidSpec::new("service_port", "must be 1 to 65535"));
         }
         if self.drain_timeout > DRAIN_TIMEOUT_MAX {
-            return Err(InvalidSpec::new("drain_timeout", "must be an hour or less"));
+            return Err(InvalidSpec::new(
+                "drain_timeout",
+                "must be at most one hour",
+            ));
         }
         if self.tags.len() > TAGS_MAX {
             return Err(InvalidSpec::new("tags", format!("more than {TAGS_MAX}")));

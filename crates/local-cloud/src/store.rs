@@ -43,7 +43,7 @@ pub enum CloudStoreError {
     },
     /// The content is not what this version writes.
     #[error(
-        "read {path}: it is not a record of this version; move the file away to go on without it"
+        "read {path}: it is not a record of this version; move the file away to continue without it"
     )]
     Parse {
         /// The file.
@@ -241,7 +241,7 @@ fn io_at(verb: &'static str, path: &Utf8Path) -> impl FnOnce(io::Error) -> Cloud
 }
 
 fn make_folder(path: &Utf8Path) -> Result<(), CloudStoreError> {
-    fs::create_dir_all(path).map_err(io_at("make the folder", path))
+    fs::create_dir_all(path).map_err(io_at("create the directory", path))
 }
 
 fn list(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CloudStoreError> {

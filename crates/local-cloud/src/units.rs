@@ -104,7 +104,7 @@ pub fn plan(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
             Some("socket") => {
                 return Err(refuse(
                     "its kind",
-                    "is not honoured without the image's own init",
+                    "is not supported without the image's own init",
                 ));
             }
             _ => {
@@ -122,7 +122,7 @@ pub fn plan(tree: &ImageTree) -> Result<StartupPlan, UnsupportedUnit> {
             Some(service) => plan.services.push(service),
             None => plan
                 .left_out
-                .push(format!("{name}: a condition does not hold")),
+                .push(format!("{name}: a condition is not met")),
         }
     }
     if plan.services.is_empty() || plan.services.len() > UNITS_MAX {

@@ -94,7 +94,9 @@ pub struct FinishedCommand {
 
 #[derive(Debug, Error)]
 pub enum SandboxError {
-    #[error("this worker does not allow `network: host`; its operator can (allow_host_network)")]
+    #[error(
+        "this worker does not allow `network: host`; its operator can enable it with allow_host_network"
+    )]
     HostNetwork,
     #[error("start the sandbox helper {exe}")]
     Start { exe: PathBuf, source: io::Error },
@@ -102,9 +104,9 @@ pub enum SandboxError {
     Setup(SyscallError),
     #[error("talk to the sandbox helper")]
     Talk(#[source] io::Error),
-    #[error("the sandbox helper ended without a word ({0})")]
+    #[error("the sandbox helper exited without a message ({0})")]
     Lost(std::process::ExitStatus),
-    #[error("read what the command printed")]
+    #[error("read the command's output")]
     Output(#[source] io::Error),
 }
 

@@ -92,7 +92,7 @@ pub(crate) fn stage(
             SyscallError::refused(
                 "stage",
                 "/",
-                "none of /tmp, /run, /mnt and /var is a folder",
+                "none of /tmp, /run, /mnt and /var is a directory",
             )
         })?;
     rustix::mount::mount(
@@ -150,7 +150,7 @@ fn overlay_trees(
         return Err(SyscallError::refused(
             "stage overlay",
             &overlay.upper,
-            "upper and work must be in the same folder",
+            "upper and work must be in the same directory",
         ));
     };
     let mode = fs::metadata(parent).at("stat", parent)?;
@@ -158,7 +158,7 @@ fn overlay_trees(
         return Err(SyscallError::refused(
             "stage overlay",
             parent,
-            "the sandbox's root may not enter the folder of upper and work; chmod o+x or use Overlay::prepare",
+            "the sandbox's root cannot enter the directory of upper and work; chmod o+x or use Overlay::prepare",
         ));
     }
     check_owned_by_root(&overlay.upper, idmap)?;
@@ -189,7 +189,7 @@ fn overlay_trees(
                 SyscallError::refused(
                     "stage overlay",
                     parent.join(name),
-                    "the folder's name has a comma, colon or backslash",
+                    "the directory's name has a comma, colon or backslash",
                 )
             })?;
         options.push_str(&[",", key, "=up/", name].concat());

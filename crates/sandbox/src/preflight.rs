@@ -65,7 +65,7 @@ pub enum PreflightError {
         #[source]
         source: io::Error,
     },
-    #[error("the preflight helper gave no readable answer")]
+    #[error("the preflight helper returned an unreadable response")]
     Answer(#[source] serde_json::Error),
 }
 

@@ -304,7 +304,7 @@ impl ProxyState {
         tasks.spawn("egress tunnel", TaskPolicy::BACKGROUND, async move {
             let upgraded = match hyper::upgrade::on(request).await {
                 Ok(upgraded) => upgraded,
-                Err(error) => return debug!(%error, "a tunnel was not taken up"),
+                Err(error) => return debug!(%error, "a tunnel was not established"),
             };
             let mut local = TokioIo::new(upgraded);
             if let Err(error) = tokio::io::copy_bidirectional(&mut local, &mut remote).await {
@@ -350,7 +350,7 @@ impl ProxyState {
         let response = next.connection.send(request).await.map_err(|error| {
             (
                 StatusCode::BAD_GATEWAY,
-                format!("{destination} broke off: {error}"),
+                format!("{destination} closed the connection: {error}"),
             )
         })?;
         if let Some(proxy) = &next.proxy
@@ -408,7 +408,7 @@ fn readdress(
     // The response to TRACE repeats the request, which would show the proxy's credentials.
     if proxy.is_some() && [Method::TRACE, Method::CONNECT].contains(request.method()) {
         let text = format!(
-            "{} is not forwarded to the company's proxy",
+            "{} is not forwarded to the corporate proxy",
             request.method()
         );
         return Err((StatusCode::METHOD_NOT_ALLOWED, text));

@@ -107,7 +107,7 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
         (
             "local-cloud",
             "/usr/share/oast/examples/config/local-cloud.toml",
-            "Local cloud serves",
+            "Local cloud is ready",
         )
     } else if has("farm") || toml::from_str::<CoordinatorConfig>(text).is_ok() {
         (

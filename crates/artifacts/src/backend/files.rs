@@ -53,7 +53,7 @@ pub(crate) fn folder_of(path: &Utf8Path) -> &Utf8Path {
 }
 
 pub(crate) fn make_folder(path: &Utf8Path) -> Result<(), BackendError> {
-    fs::create_dir_all(path).map_err(|err| BackendError::io("make the folder", path, err))
+    fs::create_dir_all(path).map_err(|err| BackendError::io("create the directory", path, err))
 }
 
 /// Replaces a file atomically, through `temporary`. If `synced`, it is durable on return.

@@ -31,7 +31,7 @@ thread_local! {
 pub enum ChunkDecodeError {
     #[error("the header is damaged")]
     Header,
-    #[error("the payload does not decompress to the {expected} bytes that the header promises")]
+    #[error("the payload does not decompress to the {expected} bytes declared in the header")]
     Payload { expected: usize },
     #[error("the content has the digest {actual}")]
     Digest { actual: Digest },

@@ -195,9 +195,9 @@ impl ArtifactStore {
     fn quarantine_corrupt(&self, object: StoreObject, reason: String) -> StoreError {
         let path = self.object_path(object);
         let remedy = if self.writable && self.move_to_corrupt(object).unwrap_or(false) {
-            "it was moved to the folder 'corrupt' of the store; run the bake again and it is stored afresh"
+            "it was moved to the store's 'corrupt' directory; run the bake again to recreate it"
         } else {
-            "remove that file and run the bake again, then it is stored afresh"
+            "remove that file and run the bake again to recreate it"
         };
         tracing::error!(%object, %path, reason, "Damaged object in the artifact store.");
         StoreError::Corrupt {

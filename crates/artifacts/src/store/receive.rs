@@ -49,7 +49,7 @@ impl ArtifactStore {
             let others = ChunkBatch::new(&store);
             if let Some(missing) = others.first_missing(&earlier)? {
                 return Err(damaged(format!(
-                    "its chunk {missing} did not come before it"
+                    "its chunk {missing} was not received first"
                 )));
             }
             others.finish()?;

@@ -35,7 +35,7 @@ fn a_damaged_chunk_is_named_set_aside_and_stored_afresh() {
         matches!(&err, StoreError::Corrupt { path: at, .. } if *at == path),
         "{err}"
     );
-    assert!(err.to_string().contains("stored afresh"), "{err}");
+    assert!(err.to_string().contains("to recreate it"), "{err}");
     assert!(
         !store.has_chunk(chunk),
         "a damaged chunk must not be taken for a stored one"

@@ -215,7 +215,7 @@ fn plain_http_is_forwarded_with_credentials_that_only_the_proxy_sees() {
     let error = client
         .send(&get(&format!("https://{}/", server.address)))
         .unwrap_err();
-    let refusal = format!("the proxy {} answered 403", proxy.address);
+    let refusal = format!("the proxy {} responded with 403", proxy.address);
     assert!(error.to_string().contains(&refusal), "{error}");
 }
 

@@ -345,7 +345,7 @@ async fn bind_direct(port: Option<u16>) -> Option<TcpListener> {
         match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
             Ok(listener) => return Some(listener),
             Err(err) => {
-                tracing::warn!(port, %err, "Direct address of an instance is taken; another is used.");
+                tracing::warn!(port, %err, "Direct address of an instance is in use; using another.");
             }
         }
     }
@@ -389,7 +389,7 @@ async fn wait_drained(backend: Arc<PoolBackend>, clock: SharedClock, timeout: Du
         () = backend.idle() => return,
         () = clock.sleep(timeout) => {}
     }
-    tracing::info!(instance = %backend.id, connections = backend.active(), "Drain time-out; the connections left are closed.");
+    tracing::info!(instance = %backend.id, connections = backend.active(), "Drain timed out; closing the remaining connections.");
     backend.cut();
     backend.idle().await;
 }

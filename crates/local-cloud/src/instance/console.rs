@@ -42,7 +42,7 @@ impl ConsoleTail {
         if lines.is_empty() {
             return how.to_owned();
         }
-        format!("{how}; it printed last: {}", lines[from..].join(" | "))
+        format!("{how}; its last output was: {}", lines[from..].join(" | "))
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) fn capture(
     tasks.spawn("console", TaskPolicy::BACKGROUND, async move {
         let file = tokio::fs::File::create(&path).await;
         if let Err(err) = &file {
-            tracing::warn!(%path, %err, "Console of an instance is not kept.");
+            tracing::warn!(%path, %err, "Cannot save the console output of an instance.");
         }
         let file = Arc::new(tokio::sync::Mutex::new((file.ok(), FILE_MAX)));
         let copies = (copy(stdout, &kept, &file), copy(stderr, &kept, &file));

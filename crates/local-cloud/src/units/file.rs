@@ -127,7 +127,7 @@ fn escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
             .filter(|_| text.len() == digits);
         number
             .and_then(char::from_u32)
-            .ok_or_else(|| format!("\\x{text} is no character"))
+            .ok_or_else(|| format!("\\x{text} is not a valid character"))
     };
     match chars.next() {
         Some('n') => Ok('\n'),
@@ -137,8 +137,8 @@ fn escape(chars: &mut std::str::Chars<'_>) -> Result<char, String> {
         Some('x') => code(chars, 2, 16),
         Some('u') => code(chars, 4, 16),
         Some(c @ ('\\' | '"' | '\'' | ' ' | ';')) => Ok(c),
-        Some(c) => Err(format!("the escape \\{c} is not known")),
-        None => Err("a backslash at the end".to_owned()),
+        Some(c) => Err(format!("the escape \\{c} is not supported")),
+        None => Err("a trailing backslash".to_owned()),
     }
 }
 
@@ -147,7 +147,7 @@ pub(super) fn seconds(text: &str) -> Result<Option<f64>, String> {
     if text == "infinity" {
         return Ok(None);
     }
-    let bad = || format!("{text:?} is no time span");
+    let bad = || format!("{text:?} is not a time span");
     let mut total = 0.0;
     let mut rest = text.trim();
     while !rest.is_empty() {

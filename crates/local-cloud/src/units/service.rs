@@ -224,7 +224,7 @@ impl ServiceUnit {
         if kind == ServiceKind::Forking && pid_file.is_none() {
             return Err(refuse(
                 "PIDFile",
-                "is needed with Type=forking, to see the service end",
+                "is needed with Type=forking, to detect when the service exits",
             ));
         }
         let user = file.last("Service", "User").map(str::to_owned);
@@ -241,7 +241,12 @@ impl ServiceUnit {
         commands("ExecReload")?;
         match (kind, start.len()) {
             (ServiceKind::Main | ServiceKind::Forking, 1) | (ServiceKind::Oneshot, _) => {}
-            (_, n) => return Err(refuse("ExecStart", &format!("is set {n} times, not once"))),
+            (_, n) => {
+                return Err(refuse(
+                    "ExecStart",
+                    &format!("is set {n} times instead of once"),
+                ));
+            }
         }
         let environment = environment(file, tree, name, user.as_deref())
             .map_err(|(key, why)| refuse(key, &why))?;
@@ -307,7 +312,7 @@ fn reject_unknown_directives(
             _ => section.starts_with("X-"),
         };
         if !fine {
-            let why = "is not honoured without the image's own init; leave it out, or run as root";
+            let why = "is not supported without the image's own init; remove it, or run as root";
             return Err(refuse(&format!("[{section}] {key}"), why));
         }
     }
@@ -340,7 +345,7 @@ fn command(line: &str, unit: &str) -> Result<ExecCommand, String> {
             Some('+' | '!') => command.as_root = true,
             Some(prefix @ ('@' | ':' | '|')) => {
                 return Err(format!(
-                    "the prefix {prefix} is not honoured without the image's init"
+                    "the prefix {prefix} is not supported without the image's init"
                 ));
             }
             _ => break,
@@ -350,7 +355,7 @@ fn command(line: &str, unit: &str) -> Result<ExecCommand, String> {
     command.words = split(rest)?;
     if command.words.iter().any(|w| w == ";") {
         return Err(
-            "several commands in one line are not honoured; write one line for each".into(),
+            "several commands in one line are not supported; write one line for each".into(),
         );
     }
     for word in &mut command.words {
@@ -388,7 +393,7 @@ fn expand(text: &str, unit: &str) -> Result<String, String> {
             other => {
                 let shown = other.map(String::from).unwrap_or_default();
                 return Err(format!(
-                    "the specifier %{shown} is not honoured without the image's init"
+                    "the specifier %{shown} is not supported without the image's init"
                 ));
             }
         }
@@ -417,7 +422,7 @@ fn environment(
             all.insert(name.to_owned(), value.to_owned());
             Ok(())
         }
-        _ => Err(format!("{word:?} is no NAME=VALUE")),
+        _ => Err(format!("{word:?} is not in the form NAME=VALUE")),
     };
     for line in file.all("Service", "Environment") {
         for word in split(line).map_err(|why| ("Environment", why))? {

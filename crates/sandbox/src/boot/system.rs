@@ -236,9 +236,9 @@ impl<'a> Supervisor<'a> {
             return Ok(None);
         }
         let (mut output, mut answer) = (fs::File::from(output), Vec::new());
-        output.rewind().named("read an answer")?;
+        output.rewind().named("read a response")?;
         let read = output.take(ANSWER_BYTES).read_to_end(&mut answer);
-        read.named("read an answer")?;
+        read.named("read a response")?;
         Ok(Some(String::from_utf8_lossy(&answer).into_owned()))
     }
 

@@ -396,7 +396,7 @@ impl NamespaceInit<'_> {
                     .get(&spec.name)
                     .is_some_and(|known| known.pid.is_some())
                 {
-                    let fault = SyscallError::refused("start", &spec.name, "it is running already");
+                    let fault = SyscallError::refused("start", &spec.name, "it is already running");
                     return self.send_event(&FarmEvent::NotStarted {
                         name: spec.name,
                         fault,

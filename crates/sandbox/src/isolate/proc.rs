@@ -176,7 +176,7 @@ fn try_exec(
 ) -> Result<Infallible, SyscallError> {
     let terminated = |bytes: Vec<u8>| {
         CString::new(bytes).map_err(|_nul| {
-            SyscallError::refused("execve", program, "an argument contains a zero byte")
+            SyscallError::refused("execve", program, "an argument contains a NUL byte")
         })
     };
     let path = terminated(program.as_os_str().as_bytes().to_vec())?;

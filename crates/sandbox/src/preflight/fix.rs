@@ -58,10 +58,10 @@ pub fn fix(machine: &HostFacts, check: &str, fault: &SyscallError) -> String {
         "subordinate ids" => {
             format!("sudo usermod --add-subuids 100000-165535 --add-subgids 100000-165535 {}", machine.user)
         }
-        "data folder" => "choose a folder that you may write to with --data-dir DIR".into(),
-        "disk" => "free space there, or choose another file system with --data-dir DIR".into(),
+        "data folder" => "choose a writable directory with --data-dir DIR".into(),
+        "disk" => "free up space there, or choose another file system with --data-dir DIR".into(),
         "overlay" if !denied => format!(
-            "the data folder is on {}, which cannot carry an overlay; choose ext4, xfs or btrfs with --data-dir DIR",
+            "the data directory is on {}, which cannot hold an overlay; choose ext4, xfs or btrfs with --data-dir DIR",
             machine.file_system
         ),
         _ if machine.container => container(machine.root),

@@ -19,14 +19,17 @@ use crate::isolate::{IdMap, SyscallContext, SyscallError, cgroup, wire};
 /// Every check in order, with its success message.
 const CHECKS: [(&str, &str); 12] = [
     ("data folder", "can be written"),
-    ("disk", "enough is free"),
+    ("disk", "has enough free space"),
     ("newuidmap", "newuidmap and newgidmap are installed"),
     ("subordinate ids", "65,536 ids belong to this user"),
-    ("namespaces", "user, PID and mount namespaces can be made"),
+    (
+        "namespaces",
+        "user, PID and mount namespaces can be created",
+    ),
     ("id map", "65,536 ids can be mapped"),
     ("chown", "files can be given to mapped ids"),
-    ("network", "network namespaces can be made"),
-    ("overlay", "overlays work on the data folder"),
+    ("network", "network namespaces can be created"),
+    ("overlay", "overlays work on the data directory"),
     ("proc", "/proc can be mounted"),
     ("root", "pivot_root works"),
     (
@@ -315,7 +318,7 @@ fn overlay(root: &Path) -> Result<(), SyscallError> {
     rustix::process::chdir(STAGE).at("chdir", STAGE)?;
     let options = c"userxattr,lowerdir=up/lower,upperdir=up/upper,workdir=up/work";
     rustix::mount::mount("overlay", root, "overlay", MountFlags::empty(), options)
-        .named("mount overlay in the data folder")?;
+        .named("mount overlay in the data directory")?;
     // A copy-up, a whiteout and an opaque directory exercise every feature that layers need.
     let file = root.join("file");
     chown(&file, Some(1), Some(1)).at("chown in the overlay", &file)?;

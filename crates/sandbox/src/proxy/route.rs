@@ -52,14 +52,14 @@ pub(super) enum DialError {
     Resolve(ProxyDestination, io::Error),
     #[error(
         "{0} cannot be resolved on the worker, so its address cannot be checked; if only the \
-         company's proxy resolves it, the operator can set bake.proxy_remote_dns"
+         corporate proxy resolves it, the operator can set bake.proxy_remote_dns"
     )]
     Unchecked(ProxyDestination),
     #[error("{0} cannot be reached: {1}")]
     Connect(ProxyDestination, io::Error),
     #[error("{0} cannot be reached: {1}")]
     Upstream(ProxyDestination, HttpDialError),
-    #[error("{0} did not answer within {DIAL_TIMEOUT:?}")]
+    #[error("{0} did not respond within {DIAL_TIMEOUT:?}")]
     Silent(ProxyDestination),
 }
 

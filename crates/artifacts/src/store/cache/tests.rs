@@ -257,7 +257,10 @@ fn the_farm_refuses_what_is_damaged_or_comes_too_early() {
     let early = farm
         .receive(&[file(StoreObject::Manifest(blob))])
         .unwrap_err();
-    assert!(early.to_string().contains("did not come before"), "{early}");
+    assert!(
+        early.to_string().contains("was not received first"),
+        "{early}"
+    );
     let foreign = (
         StoreObject::Chunk(Digest::of(b"x")),
         file(StoreObject::Chunk(chunk)).1,

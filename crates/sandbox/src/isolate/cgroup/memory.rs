@@ -21,7 +21,7 @@ pub fn can_limit_memory() -> Result<(), SyscallError> {
     Err(SyscallError::refused(
         "limit memory",
         parent,
-        "this process may not use the memory controller",
+        "this process is not allowed to use the memory controller",
     ))
 }
 
