@@ -81,7 +81,7 @@ async fn a_package_is_found_on_its_fleet_and_a_newer_scanner_rejects_it() -> Res
     ensure!(passed.contains("by scanners:1"), "{passed}");
     publish("scanners", "", "")?;
     let rejected = cli.run(&["image", "rescan", "web"])?;
-    rejected.failed(1, &["web:1 failed its rescan", "scan by scanners:2"])?;
+    rejected.failed(1, &["web:1 failed its rescan", "scan with scanners:2"])?;
     let report = cli.good(&["image", "scan", "web"])?;
     ensure!(report.contains("write /srv/app/x"), "{report}");
     let shown = cli.good(&["image", "show", "web", "--packages"])?;

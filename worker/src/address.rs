@@ -72,7 +72,7 @@ impl FromStr for MemberAddress {
             |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
         match address.chars().all(plain) {
             true => Ok(MemberAddress::intern(address)),
-            false => Err(format!("`{written}` is no address: write host:port")),
+            false => Err(format!("`{written}` is not an address: write host:port")),
         }
     }
 }

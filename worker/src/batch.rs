@@ -237,7 +237,7 @@ impl BatchContext<'_> {
             return Ok(());
         }
         let Some(settings) = &self.batch.settings else {
-            return Err(self.rejected("the batch came without its release".to_owned()));
+            return Err(self.rejected("the batch has no release".to_owned()));
         };
         let release = release_message(settings, &self.attempt.secrets.0);
         let release = release.map_err(|missing| self.rejected(missing))?;
@@ -271,7 +271,7 @@ impl BatchContext<'_> {
         let cause = self.outage.borrow().clone();
         let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
         AttemptError::errored(format!(
-            "the provider of fleet {fleet} does not answer{cause}"
+            "the provider of fleet {fleet} is not responding{cause}"
         ))
     }
 

@@ -275,7 +275,7 @@ async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck)
             Err(said) => CheckResult::NotYet(said),
         },
         ImageCheck::Closed { port } => match connect(clock, machine, *port).await {
-            Ok(_) => CheckResult::Wrong("something listens there".to_owned()),
+            Ok(_) => CheckResult::Wrong("the port is open".to_owned()),
             Err(_) => CheckResult::Good("closed".to_owned()),
         },
         ImageCheck::Command(command) => match machine.shell.run(command).await {
@@ -312,7 +312,7 @@ async fn connect(clock: &dyn Clock, machine: &CheckTarget, port: u16) -> Result<
     match timeout(clock, CONNECT, machine.dial.dial(port)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(err)) => Err(err.to_string()),
-        Err(_) => Err(format!("no answer within {} s", CONNECT.as_secs())),
+        Err(_) => Err(format!("no response within {} s", CONNECT.as_secs())),
     }
 }
 
@@ -332,7 +332,7 @@ async fn page(clock: &dyn Clock, machine: &CheckTarget, http: &HttpCheck) -> Che
     match timeout(clock, http.timeout.duration(), asking).await {
         Err(_) => {
             let sent = options.describe();
-            CheckResult::NotYet(format!("no answer within {} ({sent})", http.timeout))
+            CheckResult::NotYet(format!("no response within {} ({sent})", http.timeout))
         }
         Ok(Err(failure)) => CheckResult::NotYet(failure.to_string()),
         Ok(Ok(response)) if response.passed => CheckResult::Good(response.summary),

@@ -384,7 +384,7 @@ impl Validate for WorkerConfig {
         problems.require(
             self.store_cache.bytes() >= LAYER_CACHE_MIN,
             "store_cache",
-            "must be 1GiB or more: less does not hold one image",
+            "must be at least 1GiB to hold an image",
         );
         problems.require(
             self.prometheus.is_some() || self.prometheus_credentials_file.is_none(),
@@ -425,7 +425,7 @@ impl Validate for WorkerConfig {
             problems.require(
                 CAPABILITIES.contains(&capability.as_str()),
                 "capabilities",
-                format!("{capability:?} is none of {}", CAPABILITIES.join(", ")),
+                format!("{capability:?} is not one of {}", CAPABILITIES.join(", ")),
             );
         }
         problems.require(
@@ -436,22 +436,19 @@ impl Validate for WorkerConfig {
         problems.require(
             self.bake.layer_cache.bytes() >= LAYER_CACHE_MIN,
             "bake.layer_cache",
-            "must be 1GiB or more: less does not hold one image",
+            "must be at least 1GiB to hold an image",
         );
         let memory = self.bake.step_memory;
         problems.require(
             memory.is_none_or(|memory| memory.bytes() >= STEP_MEMORY_MIN),
             "bake.step_memory",
-            "must be 64MiB or more: less does not run a package manager",
+            "must be at least 64MiB to run a package manager",
         );
         for mirror in &self.bake.mirrors {
             problems.require(
                 !mirror.keyrings.is_empty(),
                 "bake.mirrors",
-                format!(
-                    "{} needs keyrings, or nothing it says can be believed",
-                    mirror.url
-                ),
+                format!("{} needs keyrings to verify its signatures", mirror.url),
             );
         }
         registry::validate(&self.bake.registries, self.azure.is_some(), problems);

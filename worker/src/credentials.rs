@@ -17,7 +17,7 @@ pub(crate) fn authorized<T>(token: Option<&Secret<String>>, body: T) -> tonic::R
             request.metadata_mut().insert("authorization", value);
         }
         // The member will refuse the call and name the missing token.
-        Err(_) => error!("The access token has characters that no header can carry."),
+        Err(_) => error!("The access token contains characters that are invalid in a header."),
     }
     request
 }

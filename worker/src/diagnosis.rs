@@ -88,7 +88,7 @@ impl DiagnosisService {
             service.calls.with(&[kind, outcome]).inc();
             let last = match &order {
                 _ if place.is_none() => Up::Failed(format!(
-                    "the fleet's worker serves {CALLS_MAX} calls of `fleet {kind}` already; end one"
+                    "the fleet's worker is already serving {CALLS_MAX} calls of `fleet {kind}`; end one"
                 )),
                 Order::Logs(asked) => service.logs(asked, &mut call).await,
                 Order::Exec(asked) => service.exec(asked, &mut call).await,
@@ -118,7 +118,7 @@ impl DiagnosisService {
         match timeout(&*self.clock, LONGEST, running).await {
             Ok(Ok(code)) => Up::Exit(code),
             Ok(Err(why)) => Up::Failed(one_line(&why)),
-            Err(_) => Up::Failed("the command was ended after eight hours".to_owned()),
+            Err(_) => Up::Failed("the command was terminated after eight hours".to_owned()),
         }
     }
 }

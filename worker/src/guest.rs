@@ -50,13 +50,13 @@ pub enum GuestError {
     #[error("the worker has no ticket for the fleet: {0}")]
     NoTicket(String),
     /// The connection could not be opened, or broke.
-    #[error("its guest daemon does not answer: {0}")]
+    #[error("its guest daemon is not responding: {0}")]
     Unreachable(String),
     /// The other end is not the instance that the provider names.
     #[error("the machine at its address did not prove that it is this instance: {0}")]
     Unproven(String),
     /// The daemon refused the ticket or the request.
-    #[error("its guest daemon refuses: {0}")]
+    #[error("its guest daemon refused the request: {0}")]
     Refused(GuestRefusal),
     /// The daemon sent something that this worker does not understand.
     #[error("its guest daemon sent an unexpected message: {0}")]
@@ -291,7 +291,7 @@ impl FleetDaemons {
         let connection = stream.get_ref().1;
         let (Some(key), Ok(session)) = (tls::peer_key(connection), tls::session_secret(connection))
         else {
-            return Err(GuestError::Unproven("it showed no key".to_owned()));
+            return Err(GuestError::Unproven("it presented no key".to_owned()));
         };
         Ok((GuestCall::new(stream, self.clock().clone()), key, session))
     }
@@ -302,6 +302,6 @@ async fn within<T>(
     limit: Duration,
     work: impl Future<Output = Result<T, GuestError>>,
 ) -> Result<T, GuestError> {
-    let late = |_| GuestError::Unreachable(format!("no answer within {} s", limit.as_secs()));
+    let late = |_| GuestError::Unreachable(format!("no response within {} s", limit.as_secs()));
     timeout(&**clock, limit, work).await.map_err(late)?
 }

@@ -88,7 +88,7 @@ pub enum WorkerJoinError {
     },
     /// The folder holds a valid certificate of another farm or worker.
     #[error(
-        "{} holds the certificate of {holder}: to join again, remove that folder; otherwise check --ca-hash and --name",
+        "{} holds the certificate of {holder}: to join again, remove that directory; otherwise check --ca-hash and --name",
         folder.display()
     )]
     Occupied {
@@ -98,7 +98,7 @@ pub enum WorkerJoinError {
         holder: String,
     },
     /// The returned certificate is not the one that we requested.
-    #[error("{address} sent a certificate that is not the one asked for: {why}")]
+    #[error("{address} sent a certificate that does not match the request: {why}")]
     Wrong {
         /// The member's address.
         address: MemberAddress,
@@ -277,7 +277,7 @@ impl JoinOptions {
         }
         if !roots.iter().any(|root| root.pin() == self.ca_hash) {
             return Err(format!(
-                "no authority with the pin {} came with it",
+                "no authority with the pin {} was included",
                 self.ca_hash
             ));
         }

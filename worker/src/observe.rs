@@ -132,7 +132,7 @@ impl FleetObserver {
             match FleetWatch::unpack(&asked.spec) {
                 Ok(spec) => drop(wanted.insert(asked.fleet, spec)),
                 Err(err) => {
-                    error!(fleet = asked.fleet, error = %chain(&err), "A fleet to watch cannot be read; this worker is older than the leader.");
+                    error!(fleet = asked.fleet, error = %chain(&err), "A watched fleet cannot be read; this worker is older than the leader.");
                 }
             }
         }

@@ -53,7 +53,7 @@ pub async fn run_at(
         Ok(Ok(response)) => Ok(response),
         Ok(Err(failure)) => Err(format!("{address}: {failure}")),
         Err(_) => Err(format!(
-            "no answer from {address} within {limit:?} ({})",
+            "no response from {address} within {limit:?} ({})",
             probe.describe()
         )),
     }
@@ -170,7 +170,7 @@ pub fn encoded(text: &str) -> String {
 fn value_of(page: &ProbedPage) -> MetricSample {
     let nothing = |reason: &str| MetricSample::Nothing(format!("status {}: {reason}", page.status));
     let Ok(answer) = serde_json::from_slice::<serde_json::Value>(&page.body) else {
-        return nothing("the answer is no JSON");
+        return nothing("the response is not JSON");
     };
     let data = &answer["data"];
     let sample = match (data["resultType"].as_str(), &data["result"]) {
@@ -179,21 +179,24 @@ fn value_of(page: &ProbedPage) -> MetricSample {
             Some([one]) => &one["value"],
             Some([]) => return MetricSample::Empty,
             Some(several) => {
-                return nothing(&format!("the query has {} values, not one", several.len()));
+                return nothing(&format!(
+                    "the query returned {} values instead of one",
+                    several.len()
+                ));
             }
-            None => return nothing("the answer has no values"),
+            None => return nothing("the response has no values"),
         },
         _ => {
             return nothing(
                 answer["error"]
                     .as_str()
-                    .unwrap_or("no scalar and no vector"),
+                    .unwrap_or("the result is neither a scalar nor a vector"),
             );
         }
     };
     match sample[1].as_str().and_then(|text| text.parse::<f64>().ok()) {
         Some(value) if !value.is_nan() => MetricSample::Value(value),
-        _ => nothing("the value is no number"),
+        _ => nothing("the value is not a number"),
     }
 }
 

@@ -140,7 +140,7 @@ pub enum WorkerError {
     #[error("open the artifact store")]
     Store(#[from] StoreError),
     /// The connection to the remote store.
-    #[error("start asking the members for artifacts")]
+    #[error("start the client for the members' artifact store")]
     Upstream(#[source] std::io::Error),
     /// Azure.
     #[error("reach Azure")]
@@ -166,7 +166,7 @@ pub enum WorkerError {
     #[error(transparent)]
     Provider(#[from] ProviderError),
     /// The runtime that boots images for tests.
-    #[error("prepare tests of images")]
+    #[error("prepare image tests")]
     Instances(#[from] BootError),
     /// The port cannot be bound.
     #[error("listen for /metrics and /healthz")]

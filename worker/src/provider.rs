@@ -350,7 +350,7 @@ pub fn missing_provider_message(which: resource::ProviderKind) -> String {
         resource::ProviderKind::Azure => "azure",
     };
     format!(
-        "this worker reaches no {} provider; configure [{table}]",
+        "this worker has no {} provider; configure [{table}]",
         which.as_str()
     )
 }

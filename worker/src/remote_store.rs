@@ -147,7 +147,7 @@ impl MemberStore {
         let runtime = self.runtime.as_ref().expect("it goes with this");
         let asking = async move { line.request(kind, question, call).await };
         let answer = block_on(runtime.handle(), asking);
-        answer.unwrap_or_else(|| Err(RemoteStoreError("the worker stops".to_owned())))
+        answer.unwrap_or_else(|| Err(RemoteStoreError("the worker is stopping".to_owned())))
     }
 
     /// Downloads a commit from a repository that the farm hosts, without its history, as a Git
@@ -393,7 +393,7 @@ pub async fn trim_periodically(
                 "Evicted long-unused chunks from the cache."
             ),
             Ok(Err(err)) => {
-                warn!(error = %chain(&err), "The cache of the farm's store cannot be made smaller.");
+                warn!(error = %chain(&err), "The cache of the farm's store cannot be shrunk.");
             }
             Err(lost) => warn!(error = %chain(&lost), "Failed to check the cache size."),
         }

@@ -393,7 +393,7 @@ impl TaskRunner {
             self.running().remove(&token);
             info!(
                 kind,
-                "Attempt stopped: its lease has ended or the worker stops."
+                "Attempt stopped: its lease has ended or the worker is stopping."
             );
             self.inner.stopped.notify_one();
         }
@@ -428,7 +428,7 @@ impl TaskRunner {
             Ok(log) => log,
             Err(cause) => {
                 return AttemptOutcome::Errored {
-                    reason: format!("begin the log: {cause}"),
+                    reason: format!("open the log: {cause}"),
                 };
             }
         };
@@ -504,7 +504,7 @@ impl TaskRunner {
                 false => timeout(&*options.clock, OPTIONAL_LOG_PATIENCE, flush).await,
             };
             if let Ok(Err(lost)) = flushed {
-                warn!(error = %chain(&lost), "The log of an attempt could not be ended.");
+                warn!(error = %chain(&lost), "The log of an attempt could not be closed.");
             }
             outcome
         };
@@ -534,7 +534,7 @@ impl TaskRunner {
         let (log, creation) = begun.map_err(|err| chain(&err).to_string())?;
         if needs_store {
             let created = creation.await;
-            created.map_err(|_| "too many logs wait for the store".to_owned())??;
+            created.map_err(|_| "too many logs are waiting for the store".to_owned())??;
         }
         Ok(log)
     }

@@ -151,7 +151,7 @@ enum SessionError {
         #[source]
         err: Box<tonic::Status>,
     },
-    #[error("the session with {address} broke")]
+    #[error("the session with {address} was interrupted")]
     Stream {
         address: MemberAddress,
         #[source]
@@ -164,9 +164,9 @@ enum SessionError {
         address: MemberAddress,
         leader: Option<MemberAddress>,
     },
-    #[error("{address} said nothing for too long")]
+    #[error("{address} stopped responding")]
     Silent { address: MemberAddress },
-    #[error("{address} is an old leader (term {term}, we know {newest})")]
+    #[error("{address} is an old leader (term {term}, the latest is {newest})")]
     Old {
         address: MemberAddress,
         term: u64,
@@ -174,7 +174,7 @@ enum SessionError {
     },
     #[error("{0}")]
     UnsharedStore(String),
-    #[error("the worker stops")]
+    #[error("the worker is stopping")]
     Stopping,
 }
 
@@ -247,7 +247,7 @@ impl WorkerSession {
                             .iter()
                             .map(ToString::to_string)
                             .collect();
-                        warn!(members = members.join(", "), %reason, "No member answers. Are these still the farm's addresses?");
+                        warn!(members = members.join(", "), %reason, "No member is responding. Are these still the farm's addresses?");
                     }
                 }
             }
@@ -355,7 +355,7 @@ impl WorkerSession {
                 if status.code() == tonic::Code::Unauthenticated
                     || status.code() == tonic::Code::PermissionDenied
                 {
-                    error!(%address, reason = status.message(), "The farm refuses this worker; it needs a good token in token_file, or a certificate of its own name: `oast worker --join`.");
+                    error!(%address, reason = status.message(), "The farm refuses this worker; it needs a valid token in token_file, or a certificate for its own name: `oast worker --join`.");
                 }
                 return Err(SessionError::Open {
                     address,
@@ -449,7 +449,7 @@ impl LiveSession<'_> {
             Err(lost) => return lost,
         }
         let session = self.session;
-        info!(address = %self.address, term = self.memory.newest.0, "Session with the leader.");
+        info!(address = %self.address, term = self.memory.newest.0, "Session with the leader established.");
         session.health.ready();
         session
             .channel
@@ -595,7 +595,7 @@ impl LiveSession<'_> {
                 let refused = ack.seq == 0;
                 if let Some(settled) = session.outbox.settle(ack.number, refused) {
                     if settled.unwanted {
-                        warn!(lease_token = %settled.token, reason = ack.refused, "A report was refused; its work stops.");
+                        warn!(lease_token = %settled.token, reason = ack.refused, "A report was rejected; stopping its task.");
                         session.runner.end(settled.token);
                     }
                     if let Some(sent) = settled.sent {

@@ -108,7 +108,7 @@ impl ShellService {
                         .unwrap_or_else(|_| Err(AttemptError::errored("it was open for too long")))
                 }
                 Err(_) => Err(AttemptError::errored(format!(
-                    "this worker has {SHELLS_MAX} shells open already"
+                    "this worker already has {SHELLS_MAX} open shells"
                 ))),
             };
             let last = match outcome {
@@ -134,7 +134,9 @@ impl ShellContext {
     ) -> Result<SandboxExit, AttemptError> {
         let order = ShellOrder::unpack(&wanted.order).map_err(|err| AttemptError::error(&err))?;
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, "shell-", &self.tasks)
-            .map_err(|err| AttemptError::errored(format!("make a folder for the shell: {err}")))?;
+            .map_err(|err| {
+                AttemptError::errored(format!("create a directory for the shell: {err}"))
+            })?;
         let key = SegmentKey {
             run: order.run.to_string(),
             task: "shell".to_owned(),
@@ -259,7 +261,7 @@ impl ShellContext {
             let record = self.tasks.blocking("read-layer", reading).await?;
             let record = record.map_err(|err| {
                 AttemptError::failed(format!(
-                    "a layer below the step is no longer kept; run the pipeline again ({})",
+                    "a layer below the step is no longer stored; run the pipeline again ({})",
                     chain(&err)
                 ))
             })?;

@@ -97,7 +97,7 @@ impl SourceExecutor {
             }
             RunOrigin::Upload { tree, dirty, .. } => {
                 let dirty = if *dirty {
-                    " with changes in no commit"
+                    " with uncommitted changes"
                 } else {
                     ""
                 };

@@ -119,7 +119,9 @@ impl ImageTester {
     ) -> Result<(ScratchFolder, ImageTester), AttemptError> {
         let prefix = format!("{}-", attempt.lease.token);
         let (workspace, work_folder) = ScratchFolder::make(&self.work_folder, &prefix, &self.tasks)
-            .map_err(|err| AttemptError::errored(format!("make a folder for the tests: {err}")))?;
+            .map_err(|err| {
+                AttemptError::errored(format!("create a directory for the tests: {err}"))
+            })?;
         let own = ImageTester {
             work_folder,
             ..self.clone()
@@ -141,7 +143,7 @@ impl ImageTester {
         };
         if image.azure.is_some() && tests.iter().any(|test| on_disk(&test)) {
             return Err(AttemptError::failed(
-                "this image was baked on Azure and its disk is there: try it by `- boot: { in: azure }`",
+                "this image was baked on Azure and its disk is there: test it with `- boot: { in: azure }`",
             ));
         }
         let mut passed = Vec::new();
@@ -149,14 +151,14 @@ impl ImageTester {
         for (test, number) in tests.iter().zip(0_u16..) {
             let line = match test {
                 TestSpec::Static(_) => format!(
-                    "static: partition table, boot loader and root file system of {} bytes are sound",
+                    "static: partition table, boot loader and root file system of {} bytes are valid",
                     self.disk(image).await?.checked.disk_bytes
                 ),
                 TestSpec::Boot(test) => self.boot(attempt, number, test, image).await?,
                 TestSpec::Scan(test) => {
                     let run = scan::run(self, attempt, number, test, image, images).await?;
                     let scan = run.passed()?.store(self).await?;
-                    let line = format!("scan: {} lets it pass", scan.scanner);
+                    let line = format!("scan: {} passed it", scan.scanner);
                     scans.push(scan);
                     line
                 }
@@ -211,8 +213,9 @@ impl ImageTester {
     /// Creates a directory for one test, which is removed with those of the other tests.
     fn folder(&self) -> Result<Utf8PathBuf, AttemptError> {
         let folder = hidden(&self.work_folder.join("test"), "files");
-        std::fs::create_dir(&folder)
-            .map_err(|err| AttemptError::errored(format!("make a folder for the test: {err}")))?;
+        std::fs::create_dir(&folder).map_err(|err| {
+            AttemptError::errored(format!("create a directory for the test: {err}"))
+        })?;
         Ok(folder)
     }
 
@@ -237,7 +240,7 @@ impl ImageTester {
                     let machine = guest.machine.clone();
                     let outcome = tokio::select! {
                         outcome = self.run_checks(attempt, number, test, &machine, began) => outcome,
-                        why = guest.ended() => Err(AttemptError::failed(format!("the image ended: {why}"))),
+                        why = guest.ended() => Err(AttemptError::failed(format!("the image stopped: {why}"))),
                     };
                     guest.stop().await;
                     outcome
@@ -263,13 +266,13 @@ impl ImageTester {
                 let outcome = tokio::select! {
                     outcome = checking => outcome,
                     why = guest.ended() => {
-                        Err(AttemptError::failed(format!("the disk does not start: {why}")))
+                        Err(AttemptError::failed(format!("the disk does not boot: {why}")))
                     }
                 };
                 outcome.map_err(|halt| guest.with_console_output(halt))
             }
             BootIn::Azure => {
-                Ok("boot in azure: each region's copy is tried before it counts".to_owned())
+                Ok("boot in azure: each region's copy is tested before it is used".to_owned())
             }
         }
     }
@@ -297,7 +300,7 @@ impl ImageTester {
             (BootIn::Namespaces, _) => "namespaces",
             (BootIn::Vm, false) => "a virtual machine",
             (BootIn::Vm, true) => "a virtual machine with Secure Boot",
-            (BootIn::Azure, _) => "a new machine on Azure",
+            (BootIn::Azure, _) => "a new VM on Azure",
         };
         let checks = match test.checks.len() {
             count if count < written => {

@@ -109,7 +109,7 @@ impl Hypervisor {
         let started = self.launcher.spawn(spec, SandboxOutput::File(said)).await;
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
         let network = sandbox.namespace.take();
-        let network = network.ok_or_else(|| AttemptError::errored("qemu ended at once"))?;
+        let network = network.ok_or_else(|| AttemptError::errored("qemu exited immediately"))?;
         let dialer = NamespaceDialer::enter(network)
             .await
             .map_err(|err| AttemptError::errored(format!("enter the network of qemu: {err}")))?;

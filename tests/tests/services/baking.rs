@@ -147,8 +147,8 @@ fn rebake(cli: &Cli, copy: &Copy) -> Result<()> {
             let (took, log) = (began.elapsed(), cli.good(&["logs"])?);
             let times: Vec<&str> = log.lines().filter(|line| line.ends_with(" s")).collect();
             println!("rebake {title}: {took:.2?} {times:?}");
-            let patches = log.matches("patch the disk").count();
-            ensure!(patches == 1 && !log.contains("make a disk"), "{log}");
+            let patches = log.matches("patching the disk").count();
+            ensure!(patches == 1 && !log.contains("writing the disk"), "{log}");
         }
     }
     Ok(())

@@ -176,7 +176,7 @@ async fn play(farm: &Farm, listen: SocketAddr, reports: &TcpListener) -> Result<
     })?;
     let log = run(&[("oast.yaml", &pipeline("")), ("index.html", "second")])?;
     expect(&log, &["app: guest daemon, files, web: known"])?;
-    ensure!(!log.contains("make a disk"), "{log}");
+    ensure!(!log.contains("writing the disk"), "{log}");
     ensure!(http::get(&listen, "/")?.body == "second");
     ensure!(report.is_finished(), "the service got no STOPSIGNAL");
     let report = report.join().expect("it does not panic")?;

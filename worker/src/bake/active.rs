@@ -177,7 +177,7 @@ impl<'a> ActiveBake<'a> {
         let digest = self.tree.digest_under(normal_path(path));
         digest.map(Some).ok_or_else(|| {
             AttemptError::failed(format!(
-                "the commit has no {path}, which bake.mirror names as keyring"
+                "the commit has no {path}, which bake.mirror names as its keyring"
             ))
         })
     }
@@ -225,7 +225,7 @@ impl<'a> ActiveBake<'a> {
         }
         if named.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, which was baked on Azure and whose files are there only; write `engine: azure-vm`"
+                "{by} names {image}@{channel}, which was baked on Azure and has its files only there; set `engine: azure-vm`"
             )));
         }
         let (required, actual) = (self.request.bake.arch, named.image.arch);

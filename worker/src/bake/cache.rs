@@ -145,7 +145,7 @@ pub(crate) fn empty_trash(parent: &Utf8Path, stop: &CancellationToken) {
         }
         let path = entry.path();
         if let Err(error) = remove(path) {
-            warn!(%path, %error, "What an earlier process left cannot be removed; the next start tries again.");
+            warn!(%path, %error, "Cannot remove files left by an earlier process; will retry at the next start.");
         }
     }
     // This removes the directory only if it is empty.
@@ -253,7 +253,11 @@ impl LayerCache {
         }
         let made = unpack(&self.store, &record, &self.root(manifest), self.host_base)?;
         for entry in made.skipped {
-            debug!(path = entry.path, what = entry.what, "Not unpacked here.");
+            debug!(
+                path = entry.path,
+                what = entry.what,
+                "An entry was skipped while unpacking a layer."
+            );
         }
         let placed = self.lru.place(CacheEntryKind::Layer, made.folder);
         let held = placed.map_err(at("name a layer", &made.layer.root))?;
@@ -295,11 +299,11 @@ impl LayerCache {
     fn pinned_root(&self, name: &str) -> Result<Utf8PathBuf, String> {
         let manifest = name
             .parse()
-            .map_err(|_| format!("{name:?} is no address of a layer"))?;
+            .map_err(|_| format!("{name:?} is not a layer address"))?;
         let root = self.root(manifest);
         match self.lru.has(&root) {
             true => Ok(root),
-            false => Err(format!("layer {name} is not kept here")),
+            false => Err(format!("layer {name} is not cached on this worker")),
         }
     }
 

@@ -62,7 +62,7 @@ pub enum MakeError {
     #[error(transparent)]
     Tool(#[from] ToolError),
     /// The bake was stopped.
-    #[error("nobody waits for the disk any more")]
+    #[error("the disk is no longer needed")]
     Stopped,
     /// A local I/O error.
     #[error("{doing} {path}")]
@@ -305,7 +305,7 @@ impl DiskCache {
             .cached_metadata(path)
             .filter(|_| has_expected_size(chain, path))
         {
-            say("the disk of these layers is known".to_owned());
+            say("the disk for these layers is cached".to_owned());
             if made.created == Some(chain.created) {
                 return Ok(made);
             }

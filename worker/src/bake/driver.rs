@@ -353,7 +353,7 @@ impl<'a> BakeDriver<'a> {
                 LayerClaim::Free => return None,
                 LayerClaim::Taken(worker) => {
                     if !is_waiting {
-                        let text = format!("{worker} makes this layer; waiting for it");
+                        let text = format!("{worker} is building this layer; waiting for it");
                         attempt.log.engine(label.number, text);
                     }
                     is_waiting = true;
@@ -420,7 +420,7 @@ impl<'a> BakeDriver<'a> {
         let title = label.title.clone();
         if is_revoked?.map_err(|err| AttemptError::error(&err))? {
             return Err(AttemptError::failed(format!(
-                "{title}: it made the very layer {} that was revoked; change the step or what it reads",
+                "{title}: it reproduced the revoked layer {}; change the step or its inputs",
                 manifest.short()
             )));
         }

@@ -162,11 +162,16 @@ impl DiskEngine {
         let prefix = format!("{}-", attempt.lease.token);
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, &prefix, &self.tasks)
             .map_err(|err| {
-                AttemptError::errored(format!("make a folder in {}: {err}", self.work_folder))
+                AttemptError::errored(format!("create a directory in {}: {err}", self.work_folder))
             })?;
         oast_disk::acl::remove_inherited(folder.as_std_path())
             .and_then(|()| allow_traversal(folder.as_std_path()))
-            .map_err(|err| AttemptError::errored(format!("open up {}: {err}", self.work_folder)))?;
+            .map_err(|err| {
+                AttemptError::errored(format!(
+                    "set the permissions of {}: {err}",
+                    self.work_folder
+                ))
+            })?;
         Ok((workspace, folder))
     }
 
@@ -293,7 +298,7 @@ impl BakeBackend for SandboxBackend<'_> {
                 self.parents = self.chain_below(layer).await?;
             }
             if let Some(why) = too_many_layers(self.parents.len(), &self.request.bake.steps) {
-                let way = "join steps, or begin with an image that has fewer layers";
+                let way = "merge steps, or start from an image that has fewer layers";
                 return Err(AttemptError::failed(format!("{why}: {way}")));
             }
         }
@@ -356,7 +361,7 @@ impl<'a> SandboxBackend<'a> {
         let from = &self.request.bake.from;
         let BaseImage::Distribution { .. } = from else {
             return Err(AttemptError::errored(format!(
-                "bake.from: {from} is no distribution"
+                "bake.from: {from} is not a distribution"
             )));
         };
         self.request_of(&from.to_string())

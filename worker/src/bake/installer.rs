@@ -91,8 +91,7 @@ impl IsoInstaller<'_> {
             Some(_) => EMULATED_PACE,
         };
         let egress = self.proxy.serve_machine(&machine.dialer).await;
-        let egress =
-            egress.map_err(|err| AttemptError::errored(format!("serve the machine: {err}")))?;
+        let egress = egress.map_err(|err| AttemptError::errored(format!("serve the VM: {err}")))?;
         let files = web::serve(&machine.dialer, self.tasks, self.attempt, &order.answers);
         let typing = self.type_all(&machine.dialer, installation, &keys, pace);
         let mut console = SerialConsole {
@@ -111,13 +110,13 @@ impl IsoInstaller<'_> {
         console.copy_to_log(self.attempt);
         for refused in egress.refusals() {
             self.log(format!(
-                "the machine may not reach {}: it is {}",
+                "the VM may not reach {}: it is {}",
                 refused.destination, refused.why
             ));
         }
         let ended = ended.unwrap_or_else(|_| {
             Err(format!(
-                "the installer had not restarted its machine after {limit}"
+                "the installer did not reboot its VM within {limit}"
             ))
         });
         match ended {
@@ -144,9 +143,8 @@ impl IsoInstaller<'_> {
             prepare(&made, disk_bytes, firmware)
         };
         let prepared = self.tasks.blocking("prepare-installer", preparing).await?;
-        prepared.map_err(|err| {
-            AttemptError::errored(format!("prepare the installer's machine: {err}"))
-        })?;
+        prepared
+            .map_err(|err| AttemptError::errored(format!("prepare the installer's VM: {err}")))?;
         let mut spec = place.spec(arguments(installation));
         let given = [(&order.disc, DISC), (&order.answers, ANSWERS)];
         let given = given.map(|(from, to)| BindMount::read_only(from.as_std_path(), to));
@@ -187,11 +185,11 @@ impl IsoInstaller<'_> {
             monitor.send_key_action(*one, pace, clock).await?;
         }
         if last > 0 {
-            self.log("everything is typed; the installer works");
+            self.log("all keystrokes are sent; the installer is running");
         }
         let runs = monitor.exit_on_reboot().await?;
         if runs {
-            self.log("the machine was restarted before the last key, so its system is turned off");
+            self.log("the VM rebooted before the last keystroke, so its system is being shut down");
             monitor.power_off().await?;
         }
         Ok(runs)
@@ -207,20 +205,14 @@ impl IsoInstaller<'_> {
         let typed = tokio::select! {
             typed = typing => typed,
             exit = sandbox.wait() => {
-                return Err(format!("its machine ended before everything was typed ({})", describe_exit(exit)));
+                return Err(format!("its VM stopped before all keystrokes were sent ({})", describe_exit(exit)));
             }
         };
         let limit = match typed {
             Ok(false) => None,
-            Ok(true) => Some((
-                POWER_OFF * pace,
-                "its system does not turn itself off".to_owned(),
-            )),
+            Ok(true) => Some((POWER_OFF * pace, "its system did not power off".to_owned())),
             // The monitor disconnects shortly before the VM's exit is reported.
-            Err(err) => Some((
-                LOOK,
-                format!("its machine cannot be told what to do: {err}"),
-            )),
+            Err(err) => Some((LOOK, format!("its VM cannot be controlled: {err}"))),
         };
         let exit = match limit {
             None => sandbox.wait().await,
@@ -230,7 +222,7 @@ impl IsoInstaller<'_> {
         };
         match exit {
             Ok(exit) if exit.success() => Ok(()),
-            exit => Err(format!("its machine broke down ({})", describe_exit(exit))),
+            exit => Err(format!("its VM crashed ({})", describe_exit(exit))),
         }
     }
 }

@@ -297,7 +297,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 .await
                 .is_none()
             {
-                let why = format!("it is still there after {} s", limit.as_secs_f32());
+                let why = format!("it still exists after {} s", limit.as_secs_f32());
                 return Err(self.incomplete(why));
             }
         }
@@ -390,9 +390,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 self.acted_on = Some(Some(etag).filter(|etag| *etag != now.etag));
             }
             (BatchAction::Deploy(version), None) => {
-                return Err(ChangeRefusal::Never(format!(
-                    "{version} came without its layers"
-                )));
+                return Err(ChangeRefusal::Never(format!("{version} has no layers")));
             }
             // These actions replace nothing; see `converge`.
             (BatchAction::Hold | BatchAction::Remove, _) => {}
@@ -440,7 +438,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             if let Some(seen) = self.latest() {
                 self.log_rejection(&seen);
             }
-            self.log("connections are still open after the drain time-out; they are cut");
+            self.log("connections are still open after the drain timeout; closing them");
         }
         Ok(etag)
     }
@@ -560,17 +558,20 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 Some(None) => return Err(InstanceFailure::Because("it is gone".to_owned())),
                 None => {
                     let note = self.latest().map(|seen| seen.note).unwrap_or_default();
-                    return Err(self.incomplete(format!("it does not get into rotation: {note}")));
+                    return Err(self.incomplete(format!("it did not enter rotation: {note}")));
                 }
             };
             if seen.is_serving() {
                 return Ok(());
             }
             if undrained {
-                return Err(self.incomplete("it does not get into rotation".to_owned()));
+                return Err(self.incomplete("it did not enter rotation".to_owned()));
             }
             if seen.etag != judged.etag {
-                let why = format!("instance {} was changed after it was judged", self.name);
+                let why = format!(
+                    "instance {} was changed after its health was checked",
+                    self.name
+                );
                 return Err(AttemptError::errored(why).into());
             }
             let target = self.target("undrain", Some(seen.etag));

@@ -409,7 +409,7 @@ async fn what_replaced_the_judged_instance_is_not_put_into_rotation() {
     let halt = bench.executor.run(&attempt, &update).await.unwrap_err();
     assert!(
         matches!(&halt, AttemptError::Errored { .. })
-            && format!("{halt:?}").contains("changed after it was judged"),
+            && format!("{halt:?}").contains("changed after its health was checked"),
         "{halt:?}"
     );
     let seen = bench.seen("0").await.unwrap();
@@ -491,7 +491,7 @@ async fn a_provider_outage_is_an_error_and_not_an_unhealthy_instance() {
     let halt = bench.executor.run(&attempt, &second).await.unwrap_err();
     assert!(
         matches!(&halt, AttemptError::Errored { .. })
-            && format!("{halt:?}").contains("does not answer"),
+            && format!("{halt:?}").contains("is not responding"),
         "{halt:?}"
     );
     assert!(bench.seen("1").await.is_some(), "the instance was created");

@@ -153,7 +153,7 @@ async fn what_is_wrong_is_said_with_what_was_seen_last() {
     let port = server().await;
     let wrong = [
         (http(port, Some("bye")), "without the text \"bye\""),
-        (ImageCheck::Closed { port }, "something listens there"),
+        (ImageCheck::Closed { port }, "the port is open"),
         (
             ImageCheck::Tcp {
                 port: free_port().await,
@@ -222,7 +222,7 @@ async fn a_service_that_ends_again_and_again_is_not_waited_for_and_says_why() {
     assert!(unmet.after < LONG / 2, "{unmet}");
     assert!(
         unmet.said.ends_with(
-            "app.service ended and was started again 6 times: SyntaxError: unexpected end of input"
+            "app.service exited and was restarted 6 times: SyntaxError: unexpected end of input"
         ),
         "{unmet}"
     );

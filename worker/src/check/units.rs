@@ -80,7 +80,7 @@ pub(super) async fn log_summary(
         let words = timeout(clock, LOOK, last_log_lines(machine, &unit.name)).await;
         let how = match unit.restarts {
             0 => "failed".to_owned(),
-            times => format!("ended and was started again {times} times"),
+            times => format!("exited and was restarted {times} times"),
         };
         let words = words.unwrap_or_else(|late| late.to_string());
         parts.push(format!("{} {how}: {words}", unit.name));

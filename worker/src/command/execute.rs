@@ -49,7 +49,8 @@ impl CommandContext<'_> {
         let limit = self.order.timeout.duration() + self.order.patience.duration() * 2;
         let end = timeout(&**self.clock, limit, self.follow(&mut progress)).await;
         progress.output.flush();
-        let overdue = || CommandEnd::Unknown("its instance did not report its end".to_owned());
+        let overdue =
+            || CommandEnd::Unknown("its instance did not report its completion".to_owned());
         let end = end.unwrap_or_else(|_| Ok(overdue()))?;
         self.log(format!("`{}` {end}", self.order.task.command));
         Ok(end)

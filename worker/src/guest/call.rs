@@ -120,7 +120,7 @@ impl GuestCallReader {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
                 Ok(Err(error)) => return Err(GuestError::Unreachable(error.to_string())),
                 Err(_) => {
-                    let why = format!("it was silent for {} s", SILENCE_MAX.as_secs());
+                    let why = format!("it did not respond for {} s", SILENCE_MAX.as_secs());
                     return Err(GuestError::Unreachable(why));
                 }
             }

@@ -100,7 +100,7 @@ impl TicketSource for LeaderTickets {
                 })
             }
             Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("the leader does not answer".to_owned()),
+            Err(_) => Err("the leader is not responding".to_owned()),
         }
     }
 }

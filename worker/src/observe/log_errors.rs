@@ -93,7 +93,7 @@ impl BatchLogs<'_> {
     async fn measure(&self, gate: &LogErrorsGate) -> Result<(GateOutcome, String), String> {
         let service = self
             .service
-            .ok_or("this worker reaches no Log Analytics; configure [azure]")?;
+            .ok_or("this worker has no access to Log Analytics; configure [azure]")?;
         let prefix = common_prefix(self.seen).ok_or("the instances are not Azure VMs")?;
         let (lag, workspace) = (gate.lag.duration(), gate.workspace.as_deref());
         if self.elapsed < lag + gate.period.duration() {

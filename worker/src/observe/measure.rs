@@ -97,7 +97,7 @@ impl<'a> GateQuery<'a> {
                     None => MetricSample::Nothing(NO_ADDRESS.to_owned()),
                 },
                 None => MetricSample::Nothing(
-                    "this worker reaches no Log Analytics; configure [azure]".to_owned(),
+                    "this worker has no access to Log Analytics; configure [azure]".to_owned(),
                 ),
             }),
             RolloutGate::Compare(gate) => self.sides(gate, gate.queries()?).await,
@@ -124,7 +124,7 @@ impl<'a> GateQuery<'a> {
     ) -> MetricSample {
         match PrometheusServer::select(url.map(String::as_str), self.prometheus) {
             None => MetricSample::Nothing(
-                "no metrics server: give the gate a `url`, or the worker `prometheus`".to_owned(),
+                "no metrics server: set the gate's `url` or the worker's `prometheus`".to_owned(),
             ),
             Some(server) => match instances.expand(query, QueryLanguage::PromQl) {
                 Some(query) => server.query(&query).await,
@@ -230,11 +230,11 @@ impl GateHistory {
             }
             (_, GateResult::Alone) => (
                 GateOutcome::Open,
-                "nobody runs the version before any more".to_owned(),
+                "no instance runs the previous version any more".to_owned(),
             ),
             (_, GateResult::Said(outcome, measured)) => (outcome, measured),
             (_, GateResult::Metric(_) | GateResult::Sides(_)) => {
-                (GateOutcome::Unknown, "it was not asked".to_owned())
+                (GateOutcome::Unknown, "it was not checked".to_owned())
             }
         };
         GateReading {

@@ -47,7 +47,9 @@ impl Interceptor for BearerCredentials {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let value = format!("Bearer {}", self.0.expose());
         let value = value.parse().map_err(|_| {
-            Status::unauthenticated("the local cloud's token holds characters a header cannot")
+            Status::unauthenticated(
+                "the local cloud's token contains characters that are invalid in a header",
+            )
         })?;
         request.metadata_mut().insert("authorization", value);
         Ok(request)
@@ -239,7 +241,7 @@ impl FleetProvider for LocalProvider {
             .ok_or_else(|| ProviderError {
                 kind: ErrorKind::NotFound,
                 doing: format!("read set {}", spec.name),
-                reason: "it was deleted in the same moment".to_owned(),
+                reason: "it was deleted concurrently".to_owned(),
             })
     }
 

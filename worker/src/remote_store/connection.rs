@@ -172,7 +172,7 @@ impl MemberConnection {
             };
             // Calls that fail together advance once, or they could come back to the same member.
             self.turn.fetch_max(turn + 1, Ordering::Relaxed);
-            debug!(%member, reason = last, "A member did not answer for the store; asking the next.");
+            debug!(%member, reason = last, "A member did not respond to a store request; trying the next.");
             let now = self.clock.monotonic();
             if now.saturating_sub(*failing_since.get_or_insert(now)) >= patience {
                 return Err(RemoteStoreError(format!(

@@ -186,7 +186,7 @@ impl NearbyReader {
             let answer = answer.map_err(|status| status.message().to_owned())?;
             Ok(answer.into_inner().sealed)
         };
-        block_on(&self.runtime, asking).unwrap_or_else(|| Err("the worker stops".to_owned()))
+        block_on(&self.runtime, asking).unwrap_or_else(|| Err("the worker is stopping".to_owned()))
     }
 
     fn avoid(&self, holder: SocketAddr, reason: &str) {

@@ -218,7 +218,7 @@ impl TaskLog {
         let uploader = locked(&self.inner.uploader).take();
         let carried = uploader.map_or(Ok(()), LogCourier::finish);
         if let Err(err) = ended.and(carried) {
-            warn!(error = %chain(&err), "The log of an attempt could not be ended.");
+            warn!(error = %chain(&err), "The log of an attempt could not be closed.");
         }
     }
 
@@ -245,7 +245,7 @@ impl Drop for LogEndGuard {
         let is_queued = self.log.inner.queue.as_ref().is_some_and(LogQueue::is_open);
         if is_carried || is_queued || self.log.writer().is_some() {
             self.log
-                .end("stopped: its lease has ended, or the worker stops");
+                .end("stopped: its lease has ended, or the worker is stopping");
             let log = self.log.clone();
             self.tasks.detach("log-finish", move || log.finish());
         }

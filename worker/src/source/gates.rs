@@ -84,12 +84,12 @@ pub(super) async fn find_concerns(
                     Ok(Some(said)) => doubts.push(RolloutConcern {
                         fleet: rollout.fleet.clone(),
                         said: format!(
-                            "gate {place} of fleet `{}` can never open: {said}",
+                            "gate {place} of fleet `{}` can never pass: {said}",
                             rollout.fleet
                         ),
                     }),
                     Err(why) => {
-                        note(format!("gate {place} was not tried: {why}"));
+                        note(format!("gate {place} was not tested: {why}"));
                         break;
                     }
                 }
@@ -112,7 +112,7 @@ async fn check_query(
     let any = query.replace(INSTANCE_ADDRESSES, ".*");
     let answer = ask(server, &any.replace(INSTANCE_NAMES, ".*")).await?;
     if let Some(error) = answer["error"].as_str() {
-        let said = format!("{url} does not understand `{query}`: {error}");
+        let said = format!("{url} rejected `{query}`: {error}");
         // Any other error may be transient.
         return Ok((answer["errorType"] == "bad_data").then_some(said));
     }
@@ -128,8 +128,8 @@ async fn check_query(
         let names = json(server.get("/api/v1/label/__name__/values").await?);
         let names = names["data"].as_array().into_iter().flatten();
         return Ok(match nearest(&name, names.filter_map(Value::as_str)) {
-            Some(near) => Some(format!("{url} knows no metric `{name}`; it has `{near}`")),
-            None => needed.then(|| format!("{url} knows no metric `{name}`")),
+            Some(near) => Some(format!("{url} has no metric `{name}`; it has `{near}`")),
+            None => needed.then(|| format!("{url} has no metric `{name}`")),
         });
     }
     Ok(None)

@@ -495,7 +495,7 @@ impl CommitFetch<'_> {
                 result => return result,
             }
             let seconds = pause.as_secs();
-            let text = format!("the server limits the request rate; next attempt in {seconds} s");
+            let text = format!("the server is rate-limiting requests; next attempt in {seconds} s");
             self.attempt.log.engine(0, text);
             self.git.clock.sleep(pause).await;
         }

@@ -134,7 +134,7 @@ mod tests {
             .unwrap();
         let gaps = [TreeGap {
             path: "motd".to_owned(),
-            why: "is kept in Git LFS, and the server does not have it".to_owned(),
+            why: "is stored in Git LFS, and the server does not have it".to_owned(),
             is_ours: false,
         }];
         let expand = |command: &str| {

@@ -28,8 +28,8 @@ pub(super) fn read(
                 .map(|entry| entry.path.as_str())
                 .find(|entry| entry.ends_with("oast.yaml") || entry.ends_with("oast.yml"));
             let hint = near.map_or_else(
-                || "`oast init` writes a first one".to_owned(),
-                |near| format!("there is {near}: name it in the repository's `path`"),
+                || "`oast init` creates one".to_owned(),
+                |near| format!("found {near}: set it in the repository's `path`"),
             );
             let reason = format!("the commit has no file {path}; {hint}");
             return Err(AttemptError::NoFile { reason });
@@ -131,7 +131,7 @@ pub(super) fn check_sources_exist(
         [] => Ok(()),
         [one] => Err(AttemptError::failed(one.clone())),
         several => Err(AttemptError::Failed {
-            reason: format!("{path} needs {} things that are not there", several.len()),
+            reason: format!("{path} needs {} items that do not exist", several.len()),
             details: missing,
         }),
     }
@@ -148,7 +148,7 @@ pub(super) fn fill(
         match details.as_slice() {
             [one] => AttemptError::failed(format!("{path}: {one}")),
             _ => AttemptError::Failed {
-                reason: format!("{path}: {} inputs are wrong", details.len()),
+                reason: format!("{path}: {} inputs are invalid", details.len()),
                 details,
             },
         }

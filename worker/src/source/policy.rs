@@ -24,7 +24,7 @@ pub(super) fn read(file: &Utf8Path) -> Result<Vec<PipelinePolicy>, AttemptError>
         .next();
     checked.value.ok_or_else(|| {
         let why = first.unwrap_or_else(|| "it cannot be read".to_owned());
-        AttemptError::errored(format!("the operator's policies are wrong: {why}"))
+        AttemptError::errored(format!("the operator's policies are invalid: {why}"))
     })
 }
 

@@ -85,13 +85,13 @@ fn objection(starts: &StartConditions, event: GitEvent<'_>) -> Option<String> {
     left.retain(|git| git.matches_branch(branch));
     if left.is_empty() {
         return Some(format!(
-            "no trigger of pipeline {name} wants branch {branch}"
+            "no trigger of pipeline {name} matches branch {branch}"
         ));
     }
     left.retain(|git| event.has_files_of(git));
     if left.is_empty() {
         return Some(format!(
-            "no trigger of pipeline {name} wants the changed files"
+            "no trigger of pipeline {name} matches the changed files"
         ));
     }
     // A skipped run passes a required status, so a pull request must not skip itself this way.

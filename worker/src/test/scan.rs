@@ -105,7 +105,7 @@ pub(super) async fn run(
     let folder = tester.folder()?.join("scanner");
     let label = StepLabel {
         number: number + 1,
-        title: format!("scan by {}", named.version),
+        title: format!("scan with {}", named.version),
         place: None,
     };
     let order = StepCommand {

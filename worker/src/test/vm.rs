@@ -86,8 +86,8 @@ pub(super) async fn start(
     let spec = place.spec(arguments(test, code));
     let started = tester.hypervisor.start(&place, spec).await?;
     let how = match &started.emulated {
-        None => "the disk starts in a virtual machine, with KVM".to_owned(),
-        Some(why) => format!("the disk starts in an emulated machine, without KVM: {why}"),
+        None => "the disk boots in a virtual machine, with KVM".to_owned(),
+        Some(why) => format!("the disk boots in an emulated machine, without KVM: {why}"),
     };
     let dialer = started.dialer;
     let shell = Arc::new(SerialLine::new(
@@ -205,7 +205,7 @@ pub(super) async fn wait_until_up(
             test.timeout
         ))),
         Ok(Err(why)) => Err(AttemptError::errored(format!(
-            "ask the virtual machine: {why}"
+            "query the virtual machine: {why}"
         ))),
         Ok(Ok(_)) if !test.secure_boot => Ok("the system is up".to_owned()),
         Ok(Ok(ran)) => match ran.output.trim() {

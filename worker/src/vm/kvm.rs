@@ -59,8 +59,8 @@ pub(super) async fn probe_kvm(hypervisor: &Hypervisor) -> Result<BindMount, Stri
 
 async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<(), String> {
     let folder = tempfile::tempdir_in(&hypervisor.work_folder)
-        .map_err(|err| format!("make a folder for its proof: {err}"))?;
-    let path = Utf8Path::from_path(folder.path()).ok_or("no folder for its proof")?;
+        .map_err(|err| format!("create a directory for the KVM test: {err}"))?;
+    let path = Utf8Path::from_path(folder.path()).ok_or("no directory for the KVM test")?;
     let place = hypervisor.place(path);
     let mut sector = GUEST.to_vec();
     sector.resize(SECTOR - 2, 0);
@@ -69,7 +69,7 @@ async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<
         .make()
         .and_then(|()| fs::write(place.files.join("guest"), sector))
         .and_then(|()| place.make_writable(&["guest"]))
-        .map_err(|err| format!("prepare its proof: {err}"))?;
+        .map_err(|err| format!("prepare the KVM test: {err}"))?;
     let arguments = [
         "-accel",
         "kvm",
@@ -88,7 +88,7 @@ async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<
     let running = hypervisor.launcher.run(spec, KEPT_MAX);
     match timeout(&*hypervisor.clock, DEADLINE, running).await {
         Err(_) => Err(format!(
-            "a guest that only counts did not end within {} s",
+            "the test guest did not finish within {} s",
             DEADLINE.as_secs()
         )),
         Ok(Err(err)) => Err(chain(&err).to_string()),

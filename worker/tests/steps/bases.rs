@@ -178,7 +178,7 @@ pub async fn a_root_file_system_is_a_base(bench: &Bench) -> Result<()> {
         .await?;
     contains(
         &done.failure()?,
-        &["none of usr, etc", "pack the root file system itself"],
+        &["none of usr, etc", "archive the root file system itself"],
     )?;
     let done = bench
         .bake_from("{ rootfs: { path: oast.yaml } }", LOOK, Given::default())
@@ -219,7 +219,7 @@ pub async fn an_oci_image_of_the_web_is_a_base(bench: &Bench) -> Result<()> {
     let done = bench.bake_from(&wrong, LOOK, Given::default()).await?;
     contains(
         &done.failure()?,
-        &["base oci", &digest, "write the new one"],
+        &["base oci", &digest, "update the checksum"],
     )
 }
 

@@ -203,7 +203,7 @@ pub async fn an_emulated_installer_leaves_a_base(bench: &Bench) -> Result<()> {
         &[
             "the installer reads /answers",
             "it is written",
-            "everything is typed",
+            "all keystrokes are sent",
         ],
     )?;
     ensure!(
@@ -229,5 +229,8 @@ pub async fn an_emulated_installer_leaves_a_base(bench: &Bench) -> Result<()> {
     let sata = "disk_interface = \"sata\"\n          disk_size";
     bench.file("images/small.pkr.hcl", template.replace("disk_size", sata))?;
     let done = bench.bake_file(pipeline, Given::default()).await?;
-    contains(&done.failure()?, &["ended before everything was typed"])
+    contains(
+        &done.failure()?,
+        &["stopped before all keystrokes were sent"],
+    )
 }

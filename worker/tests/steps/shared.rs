@@ -40,7 +40,7 @@ pub async fn a_layer_that_another_worker_makes_is_waited_for(bench: &Bench) -> R
     told?;
     let done = done?;
     ensure!(done.image()?.layers == layers && done.made().is_empty());
-    contains(&done.log, &["w9 makes this layer; waiting for it"])?;
+    contains(&done.log, &["w9 is building this layer; waiting for it"])?;
 
     // The claim was abandoned, so the waiting bake runs the step.
     leader.forget(made.key);
@@ -100,7 +100,7 @@ pub async fn a_revoked_layer_is_taken_by_nobody(bench: &Bench) -> Result<()> {
     let done = bench.bake_from(base, steps, Given::default()).await?;
     contains(
         &done.failure()?,
-        &["copy site to /site", "made the very layer", "was revoked"],
+        &["copy site to /site", "reproduced the revoked layer"],
     )?;
     ensure!(done.made().is_empty(), "nothing was done before it");
 

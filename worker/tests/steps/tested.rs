@@ -61,7 +61,7 @@ pub async fn an_image_that_does_not_do_what_it_should_is_found_out(bench: &Bench
     println!("{log}");
     let wrong = [
         ("systemdUnit: broken.service", "the port is taken"),
-        ("closed: { port: 8080 }", "something listens there"),
+        ("closed: { port: 8080 }", "the port is open"),
         ("command: \"echo not so; exit 7\"", "exit code 7: not so"),
     ];
     for (check, why) in wrong {
@@ -162,7 +162,7 @@ pub async fn what_packer_leaves_is_a_base(bench: &Bench) -> Result<()> {
     let done = bench
         .bake_from(&base("other"), look, golden(4, tools)?)
         .await?;
-    contains(&done.failure()?, &["it left no disk at out/web"])
+    contains(&done.failure()?, &["it produced no disk at out/web"])
 }
 
 pub async fn an_emulated_machine_starts_the_signed_disk_and_refuses_the_unified_one(

@@ -60,7 +60,7 @@ pub async fn a_file_of_the_web_is_what_its_digest_says(bench: &Bench) -> Result<
             "line 8 of the pipeline file",
             &tool,
             &other,
-            "write the new one",
+            "update the checksum",
         ],
     )?;
     let done = bench
@@ -68,7 +68,7 @@ pub async fn a_file_of_the_web_is_what_its_digest_says(bench: &Bench) -> Result<
             "    - copy: {{ url: \"{web}/none\", sha256: {other}, to: /srv/tool }}\n"
         ))
         .await?;
-    contains(&done.failure()?, &["line 8", "answered 404"])
+    contains(&done.failure()?, &["line 8", "responded with 404"])
 }
 
 pub async fn a_pipeline_cannot_reach_what_trusts_the_worker(bench: &Bench) -> Result<()> {

@@ -87,7 +87,7 @@ impl DiskCache {
             }
             let separate = separate_prefix(chain).filter(|layers| *layers > origin.layers);
             let layers = separate.unwrap_or(all);
-            say(format!("patch the disk up to layer {layers} of {all}"));
+            say(format!("patching the disk up to layer {layers} of {all}"));
             (origin, known) = self.patch(chain, &keys[..layers], origin)?;
         }
         Ok((origin.pin, known))
@@ -114,7 +114,7 @@ impl DiskCache {
         remove(&history_path(&path)).map_err(at("remove the history of", &path))?;
         match &chain.boot {
             BootOrigin::Made(tools) => {
-                say(format!("make a disk of {layers} of {all} layers"));
+                say(format!("writing the disk from {layers} of {all} layers"));
                 let purpose = match layers < all {
                     true => DiskPurpose::Parent,
                     false => purpose,

@@ -236,7 +236,7 @@ impl SandboxBackend<'_> {
             && size.bytes() < disk.size
         {
             return Err(AttemptError::failed(format!(
-                "bake.disk.size is {} bytes, and the base disk has {}; a disk can become longer, not shorter",
+                "bake.disk.size is {} bytes, but the base disk has {}; a disk can grow but not shrink",
                 size.bytes(),
                 disk.size
             )));

@@ -59,7 +59,7 @@ impl SandboxBackend<'_> {
     ) -> Result<Utf8PathBuf, AttemptError> {
         if self.request.bake.arch != Arch::Amd64 {
             return Err(AttemptError::failed(format!(
-                "{label}: an installer's machine is for amd64, and this bake is for {}",
+                "{label}: installer VMs are amd64, but this bake is for {}",
                 self.request.bake.arch.as_str()
             )));
         }
@@ -105,7 +105,7 @@ fn inline_file_path(answers: &Utf8Path, path: &str) -> Result<Utf8PathBuf, &'sta
     let mut place = answers.to_owned();
     for part in Utf8Path::new(path).components() {
         let Utf8Component::Normal(part) = part else {
-            return Err("leads out of their folder");
+            return Err("points outside their directory");
         };
         place.push(part);
         if place.is_symlink() {
@@ -113,7 +113,7 @@ fn inline_file_path(answers: &Utf8Path, path: &str) -> Result<Utf8PathBuf, &'sta
         }
     }
     match place.is_dir() {
-        true => Err("is a folder"),
+        true => Err("is a directory"),
         false => Ok(place),
     }
 }

@@ -109,7 +109,7 @@ impl SandboxBackend<'_> {
             | StepAction::Workdir(_)
             | StepAction::User(_)
             | StepAction::Instruction(_) => Err(AttemptError::errored(format!(
-                "{label} has nothing to make"
+                "{label} has nothing to build"
             ))),
             StepAction::Packages(wanted) => {
                 self.install(&label, wanted, &below, &folder, context).await
@@ -139,7 +139,7 @@ impl SandboxBackend<'_> {
         if has_labels && !self.is_stage() {
             let owner = self.engine.step_context.launcher.idmap().host_id(0);
             view::request_relabel(&upper, owner)
-                .map_err(|err| AttemptError::errored(format!("{label}: ask for labels: {err}")))?;
+                .map_err(|err| AttemptError::errored(format!("{label}: request labels: {err}")))?;
         }
         Ok(upper)
     }

@@ -92,7 +92,7 @@ impl DiskEngine {
             }
         })?;
         let found = Checksum::in_list(&text, url).ok_or_else(|| {
-            AttemptError::failed(format!("bake.from: {list} says nothing of {url}"))
+            AttemptError::failed(format!("bake.from: {list} has no entry for {url}"))
         })?;
         attempt
             .log
@@ -214,12 +214,12 @@ impl SandboxBackend<'_> {
             }
             BaseImage::Image { image, .. } => {
                 return Err(AttemptError::errored(format!(
-                    "the image {image} is not made here"
+                    "the image {image} is not built here"
                 )));
             }
             BaseImage::Stage(name) => {
                 return Err(AttemptError::errored(format!(
-                    "the stage {name} is not made here"
+                    "the stage {name} is not built here"
                 )));
             }
             BaseImage::Scratch => {
@@ -315,7 +315,7 @@ impl SandboxBackend<'_> {
             .any(|top| root.join(top).symlink_metadata().is_ok())
         {
             return Err(AttemptError::failed(format!(
-                "{label}: the archive has none of {} at its top; pack the root file system itself, not the folder that it is in",
+                "{label}: the archive has none of {} at its top level; archive the root file system itself, not its parent directory",
                 TOPS.join(", ")
             )));
         }
@@ -376,7 +376,9 @@ impl SandboxBackend<'_> {
         let giving = move || packer::chown_tree(&given, owner);
         let before = self.engine.tasks.blocking("give-folder", giving).await?;
         let before = before.map_err(|err| {
-            AttemptError::errored(format!("give the template's folder away: {err}"))
+            AttemptError::errored(format!(
+                "change the owner of the template's directory: {err}"
+            ))
         })?;
         let (run, found) = packer::command(build, &folder);
         let state = StepEnvironment {
@@ -386,9 +388,8 @@ impl SandboxBackend<'_> {
         let scratch = self.path("packer-root");
         let cooked = self.run_commands(label, &run, &state, &found, &layers, &scratch);
         cooked.await?;
-        packer::disk(build, &folder, &before).map_err(|why| {
-            AttemptError::failed(format!("{label}: Packer has ended well, but {why}"))
-        })
+        packer::disk(build, &folder, &before)
+            .map_err(|why| AttemptError::failed(format!("{label}: Packer succeeded, but {why}")))
     }
 
     /// The base's layer chain; empty unless the base is an image or a stage.
@@ -452,7 +453,7 @@ impl SandboxBackend<'_> {
             };
             let below = below.filter(|_| chain.len() < CHAIN_MAX).ok_or_else(|| {
                 AttemptError::failed(format!(
-                    "layer {} of {} is not known any more; start a new run",
+                    "layer {} of {} is no longer available; start a new run",
                     key.short(),
                     self.request.bake.from
                 ))

@@ -61,7 +61,7 @@ impl SandboxBackend<'_> {
         let request = self.distribution(below)?.map_err(|name| {
             let known: Vec<&str> = DistributionRelease::names().collect();
             AttemptError::failed(format!(
-                "{label}: the image is {name}, and packages are installed on {}; use `run` with its own package manager",
+                "{label}: the image is {name}, but `packages` supports only {}; use `run` with its own package manager",
                 known.join(", ")
             ))
         })?;
@@ -154,7 +154,7 @@ impl SandboxBackend<'_> {
             let why = chain(&err).to_string();
             match self.base_error(&err) {
                 AttemptError::Failed { .. } => AttemptError::failed(format!(
-                    "{label} needs Ansible from the packages of {}: {why}; give the worker an archive and component that has it (bake.mirrors, such as with the component universe), or install Ansible in the image and call it by `run`",
+                    "{label} needs Ansible from the packages of {}: {why}; give the worker an archive and component that has it (bake.mirrors, such as with the component universe), or install Ansible in the image and call it with `run`",
                     request.distribution
                 )),
                 halt => named(label, halt),

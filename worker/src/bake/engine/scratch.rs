@@ -45,7 +45,9 @@ impl DiskEngine {
         let folder = order.folder;
         oast_disk::acl::remove_inherited(folder.as_std_path())
             .and_then(|()| allow_traversal(folder.as_std_path()))
-            .map_err(|err| AttemptError::errored(format!("open up {folder}: {err}")))?;
+            .map_err(|err| {
+                AttemptError::errored(format!("set the permissions of {folder}: {err}"))
+            })?;
         let request = request(attempt, order.arch);
         let bake = ActiveBake {
             context,
@@ -114,7 +116,7 @@ impl SandboxBackend<'_> {
                     .await
             }
             _ => Err(AttemptError::failed(format!(
-                "{label}: a test's step is `packages` or `run`"
+                "{label}: a test step must be `packages` or `run`"
             ))),
         }
     }

@@ -147,20 +147,22 @@ impl StepCaches {
             }
         };
         let is_new = !data.exists();
-        fs::create_dir_all(data).map_err(at("make the cache folder"))?;
+        fs::create_dir_all(data).map_err(at("create the cache directory"))?;
         let parent = data.parent().unwrap_or(data);
         for folder in [&self.folder, parent] {
             let mode = fs::Permissions::from_mode(0o711);
-            fs::set_permissions(folder, mode).map_err(at("open up the cache folder"))?;
+            fs::set_permissions(folder, mode)
+                .map_err(at("set the permissions of the cache directory"))?;
         }
         let [uid, gid] = [access.uid, access.gid].map(|id| host_id(self.host_base, id));
-        let owner = fs::metadata(data).map_err(at("look at the cache folder"))?;
+        let owner = fs::metadata(data).map_err(at("inspect the cache directory"))?;
         if owner.uid() != uid || (is_new && access.gid != 0) {
-            chown(data, Some(uid), Some(gid)).map_err(at("give the sandbox the cache folder"))?;
+            chown(data, Some(uid), Some(gid))
+                .map_err(at("give the sandbox access to the cache directory"))?;
         }
         if is_new {
             fs::set_permissions(data, fs::Permissions::from_mode(access.mode))
-                .map_err(at("set the mode of the cache folder"))?;
+                .map_err(at("set the mode of the cache directory"))?;
         }
         // Its timestamp records when it was last used.
         let now = rustix::fs::Timespec {
@@ -173,7 +175,7 @@ impl StepCaches {
         };
         fs::File::open(parent)
             .and_then(|file| Ok(rustix::fs::futimens(file, &times)?))
-            .map_err(at("mark the cache folder"))
+            .map_err(at("mark the cache directory"))
     }
 
     /// Evicts the least recently used idle directories until the total fits. Blocks.

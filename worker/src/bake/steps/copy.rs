@@ -53,7 +53,7 @@ pub enum CopyError {
     Archive(#[from] ImportError),
     /// The user or group is not in the image's account files.
     #[error(
-        "the image has no {kind} {name:?}; create it in a `run` step before, or write its number"
+        "the image has no {kind} {name:?}; create it in an earlier `run` step, or use its numeric ID"
     )]
     Account {
         /// `user` or `group`.

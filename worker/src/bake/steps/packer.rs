@@ -113,7 +113,7 @@ pub fn disk(
         let inside = real[1].starts_with(&real[0]);
         return match inside && is_disk(&path) {
             true => Ok(path),
-            false => Err(format!("it left no disk at {artifact}")),
+            false => Err(format!("it produced no disk at {artifact}")),
         };
     }
     let mut found = Vec::new();
@@ -131,14 +131,16 @@ pub fn disk(
     found.sort();
     match found.as_slice() {
         [one] => Ok(one.clone()),
-        [] => Err("it left no file that could be a disk; name it by `artifact`".to_owned()),
+        [] => {
+            Err("it produced no file that could be a disk; specify it with `artifact`".to_owned())
+        }
         several => {
             let names = several
                 .iter()
                 .filter_map(|path| path.strip_prefix(folder).ok());
             let names: Vec<&str> = names.map(Utf8Path::as_str).collect();
             Err(format!(
-                "it left several files that could be the disk ({}); name one by `artifact`",
+                "it produced several files that could be the disk ({}); specify one with `artifact`",
                 names.join(", ")
             ))
         }

@@ -295,8 +295,9 @@ impl StepContext {
         let lowers: Vec<PathBuf> = lowers
             .map(|layer| layer.root.as_std_path().to_owned())
             .collect();
-        OverlayMount::prepare(folder.as_std_path(), lowers, self.launcher.idmap())
-            .map_err(|fault| AttemptError::errored(format!("prepare the step's folders: {fault}")))
+        OverlayMount::prepare(folder.as_std_path(), lowers, self.launcher.idmap()).map_err(
+            |fault| AttemptError::errored(format!("prepare the step's directories: {fault}")),
+        )
     }
 
     async fn run_once(

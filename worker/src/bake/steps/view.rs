@@ -59,7 +59,7 @@ impl<'a> LayerView<'a> {
                 Some(_) => {
                     return Err(CopyError::Path {
                         path: format!("/{here}"),
-                        why: "is a file, and a folder is needed there".to_owned(),
+                        why: "is a file, but a directory is required".to_owned(),
                     });
                 }
             }
@@ -150,7 +150,7 @@ pub fn distribution(below: &[UnpackedLayer]) -> Result<String, CopyError> {
         let value = line.and_then(|rest| rest.strip_prefix('='));
         value.map(|value| value.trim_matches(['"', '\'']).to_owned())
     };
-    let name = value("ID").unwrap_or_else(|| "a system without a name".to_owned());
+    let name = value("ID").unwrap_or_else(|| "an unidentified system".to_owned());
     Ok(match value("VERSION_ID") {
         Some(version) => format!("{name}-{version}"),
         None => name,

@@ -102,7 +102,7 @@ impl LogQueue {
             started.is_ok()
         });
         if !started {
-            warn!("An attempt has no log, because too many logs wait for the store.");
+            warn!("An attempt has no log, because too many logs are waiting for the store.");
             shared.end();
         }
         (LogQueue { shared, patience }, creation)

@@ -108,7 +108,7 @@ fn join(path: &str, relative: &str) -> Result<String, String> {
         match part {
             "" | "." => {}
             ".." if parts.pop().is_some() => {}
-            ".." => return Err("leads out of its server".to_owned()),
+            ".." => return Err("points outside its server".to_owned()),
             part => parts.push(part),
         }
     }
@@ -124,7 +124,7 @@ pub(super) fn resolve(
     has_credentials: bool,
 ) -> Result<ResolvedRemote, String> {
     if url.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err("has a space in it".to_owned());
+        return Err("contains a space".to_owned());
     }
     let beside = |url: String| ResolvedRemote {
         url,
@@ -153,9 +153,10 @@ pub(super) fn resolve(
                 is_foreign: true,
             })
         }
-        Transport::Ssh => {
-            Err("needs an SSH key that this run has not for that host; use an https URL".to_owned())
-        }
+        Transport::Ssh => Err(
+            "needs an SSH key that this run does not have for that host; use an https URL"
+                .to_owned(),
+        ),
         Transport::Local => Err("is a path on the worker; use a relative or https URL".to_owned()),
     }
 }

@@ -111,7 +111,7 @@ impl CommitFetch<'_> {
         let mut gap = |path: &str, why: &str, is_ours| {
             gaps.push(TreeGap {
                 path: path.to_owned(),
-                why: format!("is kept in Git LFS, and {why}"),
+                why: format!("is stored in Git LFS, and {why}"),
                 is_ours,
             });
         };
@@ -130,7 +130,7 @@ impl CommitFetch<'_> {
             }
             None => {
                 let why = format!(
-                    "its {} bytes are more than what source.tree_max leaves for it",
+                    "its {} bytes exceed the space left under source.tree_max",
                     pointer.size
                 );
                 gap(&files[*place].path, &why, false);
@@ -141,7 +141,7 @@ impl CommitFetch<'_> {
         if !wanted.is_empty() {
             let bytes: u64 = wanted.iter().map(|pointer| pointer.size).sum();
             let text = format!(
-                "{} files of {bytes} bytes are kept in Git LFS",
+                "{} files of {bytes} bytes are stored in Git LFS",
                 wanted.len()
             );
             self.attempt.log.engine(0, text);
@@ -168,8 +168,9 @@ impl CommitFetch<'_> {
         commit: &str,
         paths: impl Iterator<Item = &str>,
     ) -> Result<BTreeSet<String>, AttemptError> {
-        let scratch = tempfile::tempdir()
-            .map_err(|err| AttemptError::errored(format!("make a folder for an index: {err}")))?;
+        let scratch = tempfile::tempdir().map_err(|err| {
+            AttemptError::errored(format!("create a directory for an index: {err}"))
+        })?;
         let index = scratch.path().join("index");
         // Attributes are read from an index: a cache has no work tree.
         let mut process = self.local();
@@ -273,7 +274,7 @@ impl TreeListing {
         let (total, count) = (found.total, found.entries.len());
         if total > limit || count > ENTRIES_MAX {
             return Err(AttemptError::failed(format!(
-                "the commit has {count} files of {total} bytes; at most {ENTRIES_MAX} files of {limit} bytes are taken (source.tree_max)"
+                "the commit has {count} files of {total} bytes; at most {ENTRIES_MAX} files of {limit} bytes are allowed (source.tree_max)"
             )));
         }
         Ok(found)
@@ -291,7 +292,8 @@ fn read(entries: &[ListedEntry], source: impl Read) -> Result<CommitFiles, Attem
     let mut source = std::io::BufReader::with_capacity(1 << 18, source);
     let errored = |what: &str, err: std::io::Error| AttemptError::errored(format!("{what}: {err}"));
     // This is in the directory that the worker's next start empties.
-    let large = tempfile::tempdir().map_err(|err| errored("make a folder for large files", err))?;
+    let large =
+        tempfile::tempdir().map_err(|err| errored("create a directory for large files", err))?;
     let large_path = Utf8PathBuf::from_path_buf(large.path().to_owned())
         .map_err(|_| AttemptError::errored("the data directory's path is not UTF-8"))?;
     let mut all = Vec::with_capacity(entries.len());
@@ -346,7 +348,7 @@ fn check_complete(entry: &ListedEntry, read: u64) -> Result<(), AttemptError> {
         return Ok(());
     }
     Err(AttemptError::errored(format!(
-        "git ended after {read} of {} bytes of {}",
+        "git exited after {read} of {} bytes of {}",
         entry.size, entry.path
     )))
 }

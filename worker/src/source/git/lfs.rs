@@ -203,7 +203,7 @@ impl CommitFetch<'_> {
         let login = self.listed_login(&url)?;
         let egress = self.git.start_egress_filter().map_err(|err| {
             let name = redact(url.as_str());
-            ObjectFailure::retryable(format!("the filter for {name} does not open: {err}"))
+            ObjectFailure::retryable(format!("the filter for {name} cannot be opened: {err}"))
         })?;
         let mut server = HttpServer::own(url, login);
         server.egress = Some(egress);
@@ -293,7 +293,7 @@ impl CommitFetch<'_> {
                         Ok(LfsServer::Http(HttpServer::own(url, login)))
                     }
                     false => Err(ObjectFailure::retryable(format!(
-                        "{} gives no access to its LFS server: {}",
+                        "{} denied access to its LFS server: {}",
                         ssh.host,
                         redact(&chain(&err).to_string())
                     ))),
@@ -302,7 +302,7 @@ impl CommitFetch<'_> {
         };
         let action: TransferAction = serde_json::from_slice(&said).map_err(|err| {
             ObjectFailure::retryable(format!(
-                "{} answers git-lfs-authenticate with {err}",
+                "{} responded to git-lfs-authenticate with {err}",
                 ssh.host
             ))
         })?;
@@ -403,7 +403,7 @@ fn address(href: &str) -> Result<Url, ObjectFailure> {
     let url = href.parse::<Url>().ok();
     let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
     url.ok_or_else(|| {
-        ObjectFailure::retryable(format!("its server names no address: {}", redact(href)))
+        ObjectFailure::retryable(format!("its server returned no URL: {}", redact(href)))
     })
 }
 
@@ -487,7 +487,7 @@ struct ObjectCache {
 }
 
 fn cache_failure(err: &io::Error) -> ObjectFailure {
-    ObjectFailure::retryable(format!("this worker cannot keep it: {err}"))
+    ObjectFailure::retryable(format!("this worker cannot store it: {err}"))
 }
 
 impl ObjectCache {
@@ -517,7 +517,7 @@ impl ObjectCache {
         loop {
             let read = from.read(&mut piece);
             let read = read.map_err(|err| {
-                ObjectFailure::retryable(format!("its transfer broke off: {err}"))
+                ObjectFailure::retryable(format!("its transfer was interrupted: {err}"))
             })?;
             if read == 0 {
                 break;
@@ -533,7 +533,7 @@ impl ObjectCache {
         let found = hex(&hasher.finalize());
         if size != pointer.size || found != pointer.oid {
             return Err(ObjectFailure::retryable(format!(
-                "what its server has is not the object {} of {} bytes",
+                "its server returned something other than the object {} of {} bytes",
                 pointer.oid, pointer.size
             )));
         }

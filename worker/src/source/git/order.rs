@@ -138,7 +138,7 @@ impl GitFetcher {
         let (url, commit) = (order.remote.url.as_str(), order.commit);
         if !is_object_id(commit) {
             return Err(AttemptError::failed(format!(
-                "{commit:?} is no full commit id"
+                "{commit:?} is not a full commit ID"
             )));
         }
         let secret = order.credentials.map(|reference| {

@@ -294,7 +294,10 @@ fn what_other_partitions_hold_is_not_changed_by_steps() {
     let err = place
         .make(&place.chain(&raw, &["huge"]), "full")
         .unwrap_err();
-    assert!(err.contains("brings along has 60 MiB and is full"), "{err}");
+    assert!(
+        err.contains("of the base disk has 60 MiB and is full"),
+        "{err}"
+    );
 }
 
 #[test]
@@ -368,10 +371,10 @@ fn a_disk_without_a_root_that_can_be_changed_is_refused_by_what_it_has() {
     let place = Place::new();
     let cases: [(u64, &[u8], &str); 6] = [
         (0, b"LUKS\xba\xbe", "encrypted (LUKS)"),
-        (512, b"LABELONE", "a physical volume of LVM"),
-        (0, b"XFSB", "a partition is xfs, and only ext4"),
+        (512, b"LABELONE", "an LVM physical volume"),
+        (0, b"XFSB", "a partition is xfs, but only ext4"),
         (0x1_0040, b"_BHRfS_M", "btrfs"),
-        (3, b"NTFS    ", "is one of Windows (NTFS)"),
+        (3, b"NTFS    ", "contains Windows (NTFS)"),
         (
             0,
             b"nothing",

@@ -51,7 +51,7 @@ fn a_change_of_any_layer_patches_the_one_cached_disk() {
     for (round, layers) in versions.into_iter().enumerate() {
         let layers = std::iter::once(&base).chain(layers.iter().copied());
         let (_, log) = make(&bench, &disks, &bench.chain(layers.cloned().collect()));
-        assert_eq!(log.contains("make a disk"), round == 0, "{log}");
+        assert_eq!(log.contains("writing the disk"), round == 0, "{log}");
         assert!(!log.contains("warning"), "{log}");
         assert_eq!(disk_count(&disks), 1, "round {round}");
     }
@@ -77,14 +77,14 @@ fn a_disk_that_is_in_use_or_would_be_lost_is_copied() {
     make(&bench, &disks, &chain("kernel", "boot/vmlinuz-6.1.0-9"));
     assert_eq!(disk_count(&disks), 3);
     let (_, log) = make(&bench, &disks, &chain("three", "srv/page"));
-    assert!(!log.contains("make a disk"), "{log}");
+    assert!(!log.contains("writing the disk"), "{log}");
     assert_eq!(disk_count(&disks), 3);
 
     for path in disks.lru.entries(CacheEntryKind::Disk) {
         fs::write(history::history_path(&path), "damaged").unwrap();
     }
     let (_, log) = make(&bench, &disks, &chain("four", "srv/page"));
-    assert!(log.contains("make a disk"), "{log}");
+    assert!(log.contains("writing the disk"), "{log}");
 }
 
 #[test]
@@ -106,7 +106,11 @@ fn pull_requests_and_branches_patch_only_their_own_disks() {
             ..bench.chain(vec![base.clone(), code])
         };
         let log = make(&bench, &disks, &chain).1;
-        assert_eq!(log.contains("make a disk"), is_first, "{version}: {log}");
+        assert_eq!(
+            log.contains("writing the disk"),
+            is_first,
+            "{version}: {log}"
+        );
     }
     assert_eq!(disk_count(&disks), 2);
 }

@@ -68,7 +68,7 @@ fn add_folder<'a>(
 
 /// Follows all links in a path. Unlike in an image, the root is not its own parent.
 fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode<'a>), CopyError> {
-    let leaves = || bad_link(path, "leads out of the repository");
+    let leaves = || bad_link(path, "points outside the repository");
     let dangles = || bad_link(path, "leads to nothing in the commit");
     let mut todo: Vec<&str> = path.split('/').rev().collect();
     let (mut done, mut links) = (String::new(), 0);

@@ -141,7 +141,7 @@ impl<'a> CopyWriter<'a> {
         if matches!(below, Some(LayerNode::Folder { .. })) || self.folders.contains_key(&inner) {
             return Err(CopyError::Path {
                 path: format!("/{inner}"),
-                why: "is a folder, and a file is copied there".to_owned(),
+                why: "is a directory, but a file would be copied over it".to_owned(),
             });
         }
         let path = self.request.upper.join(&inner);
@@ -259,7 +259,7 @@ impl<'a> CopyWriter<'a> {
             Err(err) if err.kind() == io::ErrorKind::AlreadyExists && !path.is_empty() => {
                 return Err(CopyError::Path {
                     path: format!("/{path}"),
-                    why: "is copied both as a file or link and as a folder".to_owned(),
+                    why: "is copied both as a file or link and as a directory".to_owned(),
                 });
             }
             made => made.map_err(io_error("make", &on_disk))?,

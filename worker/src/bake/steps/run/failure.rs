@@ -19,7 +19,7 @@ pub(super) fn sandbox_failure(order: StepCommand<'_>, err: &SandboxError) -> Att
             "{label}: {why}; check what earlier steps changed, or bake in a VM (`engine: azure-vm`)"
         )),
         _ if is_program_error(err) => AttemptError::failed(format!(
-            "start {label}: {why}; the image needs the program, and the interpreter or C library that it was made for"
+            "start {label}: {why}; the image needs the program, and the interpreter or C library that it was built for"
         )),
         _ if order.run.container.is_some() && is_path_error(err) => AttemptError::failed(format!(
             "start {label}: {why}; check the step's mounts, user and working directory"
@@ -83,7 +83,7 @@ fn is_path_error(err: &SandboxError) -> bool {
 /// Describes a program that found no service, in one sentence.
 pub(super) fn describe_missing_service(missed: &MissingService) -> String {
     format!(
-        "`{}` needs {}, which is not running; start it with `systemctl start` in a step with `machine: true` or with `service NAME start` in any other step, do this at the first boot (a unit), or bake in a machine (`engine: azure-vm`); if the step works without it, list it in the variable {}",
+        "`{}` needs {}, which is not running; start it with `systemctl start` in a step with `machine: true` or with `service NAME start` in any other step, do this at the first boot (a unit), or bake in a VM (`engine: azure-vm`); if the step works without it, list it in the variable {}",
         missed.program,
         missed.service,
         oast_sandbox::OPTIONAL_SERVICES
@@ -114,9 +114,9 @@ pub(super) fn succeeded(exit: SandboxExit, codes: &[u32]) -> bool {
 
 pub(super) fn describe_exit(exit: Option<SandboxExit>, limit: Duration) -> String {
     match exit {
-        None => format!("took longer than {} s and was ended", limit.as_secs()),
+        None => format!("took longer than {} s and was terminated", limit.as_secs()),
         Some(SandboxExit::Code(127)) => "ended with exit code 127: a command was not found (if it is a script that exists, its `#!` line ends in CRLF or names a missing program)".to_owned(),
-        Some(SandboxExit::Memory) => "used more memory than a step may on this worker (`bake.step_memory` in its configuration) and was ended".to_owned(),
+        Some(SandboxExit::Memory) => "used more memory than this worker allows a step (`bake.step_memory` in its configuration) and was terminated".to_owned(),
         Some(exit) => format!("ended with {exit}"),
     }
 }

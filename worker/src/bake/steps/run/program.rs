@@ -105,7 +105,7 @@ pub(super) fn check_startable(order: StepCommand<'_>) -> Result<(), AttemptError
         _ => "",
     };
     Err(AttemptError::failed(format!(
-        "{}: {why}; install it in a step before{other_way}",
+        "{}: {why}; install it in an earlier step{other_way}",
         order.label
     )))
 }

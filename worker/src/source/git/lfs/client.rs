@@ -175,7 +175,7 @@ impl LfsClient<'_> {
         let response = request.and_then(|request| self.client.send(&request));
         response.map_err(|err| {
             self.blocked().unwrap_or_else(|| {
-                ObjectFailure::retryable(format!("{} does not answer: {err}", self.name()))
+                ObjectFailure::retryable(format!("{} is not responding: {err}", self.name()))
             })
         })
     }
@@ -225,7 +225,7 @@ impl LfsClient<'_> {
             }
         })?;
         serde_json::from_slice(&answer).map_err(|err| {
-            ObjectFailure::permanent(format!("{} is no LFS server: {err}", self.name()))
+            ObjectFailure::permanent(format!("{} is not an LFS server: {err}", self.name()))
         })
     }
 
@@ -248,7 +248,7 @@ impl LfsClient<'_> {
             404 | 410 => ObjectFailure::permanent(format!(
                 "there is no LFS server at {name} ({status}){explanation}"
             )),
-            _ => ObjectFailure::retryable(format!("{name} answered {status}{explanation}")),
+            _ => ObjectFailure::retryable(format!("{name} responded with {status}{explanation}")),
         }
     }
 

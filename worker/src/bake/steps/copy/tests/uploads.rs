@@ -99,8 +99,8 @@ fn an_upload_sends_what_links_lead_to_and_places_directories_as_scp_does() {
 fn a_link_that_an_upload_cannot_follow_is_named() {
     let bench = Bench::new();
     for (target, why) in [
-        ("-> ../../etc/passwd", "leads out of the repository"),
-        ("-> /etc/passwd", "leads out of the repository"),
+        ("-> ../../etc/passwd", "points outside the repository"),
+        ("-> /etc/passwd", "points outside the repository"),
         ("-> absent", "leads to nothing in the commit"),
         ("-> link", "leads into a loop"),
         ("-> .", "leads into a loop"),
