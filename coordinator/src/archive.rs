@@ -166,7 +166,7 @@ impl HistoryArchive {
     fn halt_on_index_error<T>(&self, result: Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         if let Err(error @ ArchiveError::Index(_)) = &result {
             self.handle.halt(format!(
-                "{}. Check the disk and make room, then start the member again",
+                "{}. Check the disk and free some space, then start the member again",
                 chain(error)
             ));
         }

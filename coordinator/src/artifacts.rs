@@ -130,7 +130,7 @@ impl ArtifactService {
             outside = self.out_of_scope(current, worker, outside).await?;
         }
         outside.first().map_or(Ok(()), |object| {
-            let denial = format!("{object} belongs to no lease or shell of this worker");
+            let denial = format!("{object} is not covered by a lease or shell of this worker");
             Err(self.deny(worker, denial))
         })
     }
@@ -259,7 +259,7 @@ fn store_error_status(err: &LogSegmentError) -> Status {
 
 fn digest(bytes: &[u8]) -> Result<Digest, Status> {
     let bytes: Result<[u8; DIGEST_BYTES], _> = bytes.try_into();
-    let bytes = bytes.map_err(|_| status::invalid("digest", "it has 32 bytes"))?;
+    let bytes = bytes.map_err(|_| status::invalid("digest", "it must have 32 bytes"))?;
     Ok(Digest::from_bytes(bytes))
 }
 
@@ -267,7 +267,7 @@ fn object(named: &wire::Object) -> Result<StoreObject, Status> {
     match &named.name {
         Some(Named::Manifest(bytes)) => Ok(StoreObject::Manifest(digest(bytes)?)),
         Some(Named::Chunk(bytes)) => Ok(StoreObject::Chunk(digest(bytes)?)),
-        None => Err(status::invalid("objects", "one has no name")),
+        None => Err(status::invalid("objects", "a name is missing")),
     }
 }
 
@@ -296,7 +296,7 @@ impl Store for ArtifactService {
         let worker = peer_auth::worker(&self.farm, &request)?;
         self.require_work(worker.as_ref()).await?;
         let chunks = unpack_digests(&request.into_inner().chunks);
-        let chunks = chunks.ok_or_else(|| status::invalid("chunks", "each has 32 bytes"))?;
+        let chunks = chunks.ok_or_else(|| status::invalid("chunks", "each must have 32 bytes"))?;
         let find = move |store: &ArtifactStore| Ok(store.try_missing(&chunks)?);
         let missing = self.with_store("find-missing", find).await?;
         Ok(Response::new(wire::FindMissingResponse {
@@ -366,7 +366,7 @@ impl Store for ArtifactService {
                 |view: &Ledger| access::owns_log(view, &self.archive, &worker, &asked, now);
             self.require(
                 &worker,
-                "this log belongs to no attempt of this worker",
+                "this log does not belong to an attempt of this worker",
                 allows,
             )
             .await?;
@@ -444,7 +444,7 @@ impl Store for ArtifactService {
                 |view: &Ledger| Ok(access::works_for_owner(view, &worker, &wanted.repository));
             self.require(
                 &worker,
-                "this worker does nothing for the team of that repository",
+                "this worker has no task for that repository's team",
                 allows,
             )
             .await?;

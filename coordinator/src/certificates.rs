@@ -50,13 +50,14 @@ impl CertificateService {
     fn sign(&self, worker: &str, key: PublicKey) -> Result<Vec<Vec<u8>>, Status> {
         if is_too_skewed(self.farm.status().borrow().skew_ms) {
             // The certificate would lock the worker out, which cannot replace it by itself.
-            let message = "this member's clock is wrong, so it signs nothing: ask another member";
+            let message =
+                "this member's clock is wrong, so it cannot sign certificates: ask another member";
             return Err(Status::unavailable(message));
         }
         let current = self.identity.current();
         let Some(issuer) = current.issuer() else {
-            let message = "this member has no issuer.pem and signs nothing: ask another member, or \
-                 make one with `oast operator pki issue member`";
+            let message = "this member has no issuer.pem and cannot sign certificates: ask \
+                 another member, or create one with `oast operator pki issue member`";
             return Err(status::error(
                 Code::FailedPrecondition,
                 "NO_ISSUER",
@@ -101,7 +102,7 @@ impl Certificates for CertificateService {
         let asked = request.into_inner();
         for (field, text) in [("token", &asked.token), ("request_id", &asked.request_id)] {
             if text.is_empty() || text.len() > TEXT_MAX {
-                let message = format!("{field} has 1 to {TEXT_MAX} characters");
+                let message = format!("{field} must have 1 to {TEXT_MAX} characters");
                 return Err(status::invalid(field, message));
             }
         }
@@ -114,8 +115,9 @@ impl Certificates for CertificateService {
         if self.farm.view().join_token(&token).is_none()
             && self.farm.read().await?.join_token(&token).is_none()
         {
-            let message = "this join token is not known here: it was revoked, is long over, or is \
-                 another farm's; an administrator makes another: `oast operator worker-token create`";
+            let message = "this join token is unknown: it was revoked, has expired, or belongs \
+                 to another farm; ask an administrator for a new one: `oast operator \
+                 worker-token create`";
             return Err(status::unauthenticated(message));
         }
         let digest = Digest::of(key.info());
@@ -162,8 +164,8 @@ impl Certificates for CertificateService {
     ) -> Result<Response<wire::RenewResponse>, Status> {
         let shown = request.extensions().get::<CertificateName>().cloned();
         let Some(shown) = shown.filter(|shown| shown.role() == CertificateRole::Worker) else {
-            let message = "only a worker's connection renews a worker's certificate; a new worker \
-                 joins with a token: `oast operator worker-token create`";
+            let message = "only a worker can renew its certificate; a new worker joins with a \
+                 token: `oast operator worker-token create`";
             return Err(status::unauthenticated(message));
         };
         if let Some(why) = self.farm.view().why_removed(shown.name()) {
@@ -171,10 +173,7 @@ impl Certificates for CertificateService {
         }
         let key = key_of(&request.into_inner().request)?;
         let chain = self.sign(shown.name(), key)?;
-        info!(
-            worker_id = shown.name(),
-            "A worker's certificate is renewed."
-        );
+        info!(worker_id = shown.name(), "Renewed a worker's certificate.");
         Ok(Response::new(wire::RenewResponse {
             chain: chain.into_iter().map(Into::into).collect(),
         }))

@@ -425,7 +425,7 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 self.member == 0 && self.peers.is_empty(),
                 "join",
-                "cannot be used together with `member` and `peers`: the group gives the id",
+                "cannot be used together with `member` and `peers`: the cluster assigns the id",
             );
         }
         problems.require(
@@ -449,12 +449,12 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 number,
                 "peers",
-                format!("`{id}` is no member id: use 1, 2, 3 ..."),
+                format!("`{id}` is not a member id: use 1, 2, 3 ..."),
             );
             problems.require(
                 is_address(address),
                 "peers",
-                format!("`{address}` is no host:port"),
+                format!("`{address}` is not a host:port"),
             );
         }
         for (field, addresses) in [
@@ -462,7 +462,7 @@ impl Validate for CoordinatorConfig {
             ("advertise", self.advertise.as_slice()),
         ] {
             for address in addresses {
-                let problem = format!("`{address}` is no host:port");
+                let problem = format!("`{address}` is not a host:port");
                 problems.require(is_address(address), field, problem);
             }
         }
@@ -508,7 +508,7 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 tls.listen.port() == 0 || tls.listen != self.listen,
                 "tls.listen",
-                "must be another address than listen: workers show certificates, people tokens",
+                "must differ from `listen`: workers authenticate with certificates, and users with tokens",
             );
             problems.require(
                 (5_000..=365 * 86_400_000).contains(&tls.life.as_millis()),
@@ -598,8 +598,8 @@ mod tests {
         for part in [
             "farm:",
             "member:",
-            "`x` is no member id",
-            "`here` is no host:port",
+            "`x` is not a member id",
+            "`here` is not a host:port",
             "heartbeat:",
         ] {
             assert!(error.contains(part), "{part} in {error}");

@@ -76,7 +76,7 @@ pub async fn membership(
     let seat = grpc::join(&config.join, request, options, clock)
         .await
         .map_err(WhoError::Join)?;
-    tracing::info!(member = seat.member, cluster = %seat.cluster, "Joins the group as a learner.");
+    tracing::info!(member = seat.member, cluster = %seat.cluster, "Joining the cluster as a learner.");
     Ok(InitialMembership {
         member: seat.member,
         cluster: seat.cluster,

@@ -321,7 +321,7 @@ impl LeaderService {
             message: Some(message),
         };
         if let Err(error) = to.try_send(Ok(message)) {
-            warn!(session, %error, "Session does not keep up.");
+            warn!(session, %error, "A worker's session is not keeping up.");
             outboxes.remove(&session);
             return false;
         }
@@ -490,7 +490,7 @@ fn proposal_outcome(kind: u32, outcome: Result<AppliedWrite, WriteError>) -> Pro
             ProposalOutcome::Applied
         }
         Err(WriteError::Rejected(rejected)) => {
-            info!(kind, %rejected, "Decision refused.");
+            info!(kind, %rejected, "Decision rejected.");
             ProposalOutcome::NotApplied
         }
         Err(error) => {

@@ -125,7 +125,7 @@ pub enum LedgerReadError {
     Read(#[from] ReplicaReadError),
     /// The local state is too stale.
     #[error(
-        "this member has heard nothing from a leader for {}, and at most {bound:?} was asked for: ask another member or accept older answers",
+        "this member has not heard from a leader for {}, and the request allows at most {bound:?}: ask another member or accept older data",
         span(*age)
     )]
     Stale {
@@ -169,7 +169,7 @@ pub enum WriteError {
     },
     /// The write was proposed, but its outcome was unknown at the deadline. It has a request id.
     #[error(
-        "not decided within {} ms, and it may be yet: the same request id again tells",
+        "the request did not commit within {} ms, but it may still take effect: retry with the same request id to find out",
         within.as_millis()
     )]
     Late {
@@ -178,7 +178,7 @@ pub enum WriteError {
     },
     /// The outcome is unknown, and the request has no id that would make a retry safe.
     #[error(
-        "the leader changed while this was decided: look whether it happened, or send a request id"
+        "the leader changed during this request: check whether it took effect, or send a request id"
     )]
     Unknown,
     /// Too many writes are pending.
@@ -186,7 +186,7 @@ pub enum WriteError {
     Overloaded,
     /// The leader's disk is full.
     #[error(
-        "the leader's disk has too little room: free some, or move the member's data; reads go on"
+        "the leader's disk is almost full: free some space, or move the member's data; reads still work"
     )]
     NoSpace,
     /// The write is too large to ever be accepted.

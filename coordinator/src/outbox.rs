@@ -167,14 +167,14 @@ impl OutboxSender {
         self.confirm_leadership(term).await;
         let attempt = timeout(&**self.farm.clock(), ATTEMPT_LIMIT, self.send(&delivery)).await;
         let attempt = attempt.unwrap_or_else(|_| {
-            let message = format!("no answer within {} s", ATTEMPT_LIMIT.as_secs());
+            let message = format!("no response within {} s", ATTEMPT_LIMIT.as_secs());
             Err((DeliveryFailure::Unavailable, message))
         });
         let destination = &delivery.key.destination;
         let result = match &attempt {
             Ok(_) => "delivered",
             Err((DeliveryFailure::Rejected, error)) => {
-                warn!(?destination, %error, "A message was rejected, and is given up.");
+                warn!(?destination, %error, "A message was rejected and will not be retried.");
                 "rejected"
             }
             Err((_, error)) => {

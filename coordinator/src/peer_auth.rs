@@ -42,13 +42,13 @@ fn refusal(path: &str, caller: Option<&CertificateName>) -> Option<(Code, String
         Some(name) => Some((
             Code::PermissionDenied,
             format!(
-                "{} may not call {path}: a worker's certificate speaks the worker protocol only; people use the member's other port",
+                "{} may not call {path}: a worker's certificate is valid only for the worker protocol; clients must use the API port",
                 name.short()
             ),
         )),
         None => Some((
             Code::Unauthenticated,
-            "this port is for members and workers of the farm, who show a certificate: a new worker joins with `oast worker --join TOKEN`, people use the member's other port".to_owned(),
+            "this is the internal port, where members and workers must present a certificate: a new worker joins with `oast worker --join TOKEN`, and clients use the API port".to_owned(),
         )),
     }
 }
@@ -90,16 +90,16 @@ pub fn worker<T>(
         .get("authorization")
         .and_then(|value| value.to_str().ok())
         .and_then(|value| value.strip_prefix("Bearer "))
-        .ok_or_else(|| Status::unauthenticated("a worker's token is needed"))?;
+        .ok_or_else(|| Status::unauthenticated("a worker token is required"))?;
     let view = farm.view();
     match view.token(&tokens::hash(token)) {
         Some(known) if known.principal.kind == PrincipalKind::Worker => Ok(None),
-        Some(_) => Err(Status::permission_denied("this token is no worker's")),
+        Some(_) => Err(Status::permission_denied("this is not a worker token")),
         // No tokens exist before the first command, so this one may still become valid.
         None if view.farm().name.is_empty() => {
             Err(Status::unavailable("the farm is not initialised yet"))
         }
-        None => Err(Status::unauthenticated("this token is not known here")),
+        None => Err(Status::unauthenticated("this token is unknown")),
     }
 }
 
@@ -117,7 +117,8 @@ pub async fn authorize_metrics(
     match shown.is_some_and(|token| reads_all(&farm.view(), token, farm.clock().wall())) {
         true => next.run(request).await,
         false => {
-            let why = "/metrics wants a token that reads the whole farm: `metrics = \"token\"`\n";
+            let why =
+                "/metrics requires a token with farm-wide read access: `metrics = \"token\"`\n";
             let asks = [(WWW_AUTHENTICATE, "Bearer")];
             (StatusCode::UNAUTHORIZED, asks, why).into_response()
         }

@@ -55,7 +55,7 @@ pub enum ProvenanceError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A layer's record is malformed.
-    #[error("layer {0} of the image has no record that can be read")]
+    #[error("layer {0} of the image has no readable record")]
     Layer(Digest),
     /// This member cannot use the signing key.
     #[error("{0}")]

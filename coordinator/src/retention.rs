@@ -136,7 +136,7 @@ impl HistoryPruner {
                 Err(error) => {
                     warn!(
                         error = &error as &dyn std::error::Error,
-                        "History was not swept; will begin again."
+                        "History was not swept; will retry."
                     );
                     now = None;
                     REST

@@ -42,7 +42,7 @@ pub async fn run(
                 .run(&tasks, "mark-revoked", move || mark(&store, &view));
             match marking.await {
                 Ok(Ok(())) => {
-                    info!(count, "Revoked layers are marked.");
+                    info!(count, "Marked revoked layers.");
                     marked = count;
                 }
                 Ok(Err(error)) => warn!(

@@ -128,7 +128,7 @@ pub enum RunError {
     #[error("follow the store's migration")]
     Migration(#[source] MigrationError),
     /// The free space of the data directory cannot be determined.
-    #[error("look for room on the disk")]
+    #[error("check the free disk space")]
     Space(#[source] FileIoError),
     /// The farm has moved to a cluster version that this binary does not support.
     #[error("{}", version::outgrown(*version, *supported))]
@@ -501,7 +501,7 @@ async fn run_member(
     ports
         .serve(people, shortcut, answered, &serving)
         .map_err(RunError::Start)?;
-    info!(member = handle.member(), farm = %config.farm, address = %config.listen, "Member runs.");
+    info!(member = handle.member(), farm = %config.farm, address = %config.listen, "The member is running.");
 
     tasks.spawn("readiness", TaskPolicy::BACKGROUND, async move {
         let mut leadership = farm.leadership();

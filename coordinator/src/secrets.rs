@@ -92,7 +92,7 @@ pub struct SecretStore {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// Too large, or empty.
-    #[error("a secret has 1 to {SECRET_MAX} bytes, this has {0}")]
+    #[error("a secret must have 1 to {SECRET_MAX} bytes, found {0}")]
     Size(usize),
     /// A file could not be written.
     #[error("write {}", path.display())]
@@ -146,10 +146,12 @@ pub enum SecretError {
     #[error("the ledger has no instance authority yet: try again")]
     NoInstanceAuthority,
     /// The value is not text, and workers accept only text.
-    #[error("secret `{0}` is no text, which a task cannot be given")]
+    #[error("secret `{0}` is not text, so a task cannot receive it")]
     NotText(SecretName),
     /// A fleet's secret cannot be put into a variable.
-    #[error("a fleet's secret is UTF-8 text without NUL characters: encode other data in base64")]
+    #[error(
+        "a fleet's secret must be UTF-8 text without NUL characters: encode other data in base64"
+    )]
     NotSetting,
     /// The ledger did not accept a change.
     #[error(transparent)]

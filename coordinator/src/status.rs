@@ -105,7 +105,7 @@ pub fn error_with_metadata<const N: usize>(
 ) -> Status {
     debug_assert!(
         REASONS.contains(&(reason, code)),
-        "{reason} ({code:?}) belongs into REASONS and docs/api.md"
+        "{reason} ({code:?}) belongs in REASONS and docs/api.md"
     );
     let facts: HashMap<String, String> = facts
         .into_iter()
@@ -186,7 +186,7 @@ pub fn denied(denied: &AccessDenied) -> Status {
 
 /// No leader is known.
 pub fn no_leader() -> Status {
-    let message = "no member leads at the moment: try again";
+    let message = "there is no leader at the moment: try again";
     error(Code::Unavailable, "NO_LEADER", message)
 }
 
@@ -231,7 +231,7 @@ pub fn too_long(headers: &http::HeaderMap) -> Option<Status> {
     let ours = status.code() != Code::OutOfRange || !status.details().is_empty();
     (!ours).then(|| {
         let message = format!(
-            "a message to a member has at most 4 MiB: {}",
+            "a message to a member can have at most 4 MiB: {}",
             status.message()
         );
         error(Code::InvalidArgument, "TOO_LARGE", message)

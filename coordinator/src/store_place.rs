@@ -127,7 +127,7 @@ impl AccountOpener {
             StorePlace::Account(url) => self.open(url),
             StorePlace::Folder(path) => match Utf8Path::from_path(path) {
                 Some(path) => Ok(Arc::new(DirectoryBackend::new(path))),
-                None => Err(AccountOpenError(format!("the path {place} is no UTF-8"))),
+                None => Err(AccountOpenError(format!("the path {place} is not UTF-8"))),
             },
         }
     }

@@ -167,7 +167,7 @@ impl WebhookState {
         };
         let left = (began + ANSWER_WITHIN).saturating_sub(clock.monotonic());
         let reply = timeout(&**clock, left, acting).await.unwrap_or_else(|_| {
-            let why = "the farm did not decide in time: deliver it again";
+            let why = "the farm did not record it in time: deliver it again";
             Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why))
         });
         match meaning {
@@ -214,7 +214,7 @@ fn busy_reply() -> WebhookReply {
 fn write_error_reply(error: WriteError) -> WebhookReply {
     match error {
         WriteError::Rejected(CommandRejection::NotFound { .. }) => {
-            let why = "the repository was deleted meanwhile";
+            let why = "the repository was deleted in the meantime";
             webhook_reply(StatusCode::NOT_FOUND, why)
         }
         error => webhook_reply(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),

@@ -150,7 +150,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: Tasks wait for more than a minute for a worker; at this rate the 30-day error budget is spent within five days.
+              summary: Tasks are waiting more than a minute for a worker; at this rate the 30-day error budget will be spent within five days.
               runbook: docs/runbooks/queue-wait.md
               runbook_url: /queue-wait.md
 
@@ -185,7 +185,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: Runs end as errored; at this rate the 30-day error budget is spent within five days.
+              summary: Runs are ending as errored; at this rate the 30-day error budget will be spent within five days.
               runbook: docs/runbooks/runs-errored.md
               runbook_url: /runs-errored.md
 
@@ -207,7 +207,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page, team: b }
             exp_annotations:
-              summary: 50% of the instances of team b do not serve.
+              summary: 50% of the instances of team b are out of service.
               runbook: docs/runbooks/instances-unavailable.md
               runbook_url: /instances-unavailable.md
 
@@ -318,7 +318,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: a, fleet: cart }
             exp_annotations:
-              summary: The rollout to fleet cart of team a has waited for a person for hours.
+              summary: The rollout to fleet cart of team a has been waiting for an operator for hours.
               runbook: docs/runbooks/rollout-paused.md
               runbook_url: /rollout-paused.md
 
@@ -405,7 +405,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket }
             exp_annotations:
-              summary: Azure throttles more than 5% of the farm's API calls.
+              summary: Azure is throttling more than 5% of the farm's API calls.
               runbook: docs/runbooks/azure-throttled.md
               runbook_url: /azure-throttled.md
 
@@ -513,7 +513,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: shop, kind: statuses }
             exp_annotations:
-              summary: The statuses of team shop are not delivered.
+              summary: The statuses of team shop are not being delivered.
               runbook: docs/runbooks/delivery-failing.md
               runbook_url: /delivery-failing.md
       - eval_time: 97m
@@ -521,7 +521,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: shop }
             exp_annotations:
-              summary: Polling a repository of team shop fails or skips a branch.
+              summary: Polling a repository of team shop is failing or skips a branch.
               runbook: docs/runbooks/repository-failing.md
               runbook_url: /repository-failing.md
       - eval_time: 97m
@@ -537,7 +537,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: shop }
             exp_annotations:
-              summary: Deleting a version of team shop from the Azure gallery fails.
+              summary: Deleting a version of team shop from the Azure gallery is failing.
               runbook: docs/runbooks/gallery-removal.md
               runbook_url: /gallery-removal.md
       - eval_time: 97m
@@ -593,6 +593,6 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: a, fleet: shop }
             exp_annotations:
-              summary: Fleet shop of team a holds its size, because its demand is unknown.
+              summary: Fleet shop of team a is not scaling, because its demand is unknown.
               runbook: docs/runbooks/fleet-scaling.md
               runbook_url: /fleet-scaling.md

@@ -12,7 +12,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Tasks wait for more than a minute for a worker; at this rate the 30-day error budget is spent within five days."
+          summary: "Tasks are waiting more than a minute for a worker; at this rate the 30-day error budget will be spent within five days."
           runbook: docs/runbooks/queue-wait.md
           runbook_url: "{{ $externalLabels.runbooks }}/queue-wait.md"
       - alert: OastQueueWaitSlow
@@ -22,7 +22,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Tasks wait for more than a minute for a worker, faster than the objective allows."
+          summary: "Tasks are waiting more than a minute for a worker more often than the objective allows."
           runbook: docs/runbooks/queue-wait.md
           runbook_url: "{{ $externalLabels.runbooks }}/queue-wait.md"
       - alert: OastRunsErroredFast
@@ -34,7 +34,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "Runs end as errored; at this rate the 30-day error budget is spent within five days."
+          summary: "Runs are ending as errored; at this rate the 30-day error budget will be spent within five days."
           runbook: docs/runbooks/runs-errored.md
           runbook_url: "{{ $externalLabels.runbooks }}/runs-errored.md"
       - alert: OastRunsErroredSlow
@@ -44,7 +44,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Runs end as errored, faster than the objective allows."
+          summary: "Runs are ending as errored more often than the objective allows."
           runbook: docs/runbooks/runs-errored.md
           runbook_url: "{{ $externalLabels.runbooks }}/runs-errored.md"
   - name: oast-group
@@ -285,7 +285,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Workers become unresponsive during tasks: {{ $value | humanizePercentage }} of the leases expired."
+          summary: "Workers are becoming unresponsive during tasks: {{ $value | humanizePercentage }} of the leases expired."
           runbook: docs/runbooks/leases-expire.md
           runbook_url: "{{ $externalLabels.runbooks }}/leases-expire.md"
       - alert: OastRepositoryFailing
@@ -295,7 +295,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Polling a repository of team {{ $labels.team }} fails or skips a branch."
+          summary: "Polling a repository of team {{ $labels.team }} is failing or skips a branch."
           runbook: docs/runbooks/repository-failing.md
           runbook_url: "{{ $externalLabels.runbooks }}/repository-failing.md"
       - alert: OastDeliveryFailing
@@ -305,7 +305,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The {{ $labels.kind }} of team {{ $labels.team }} are not delivered."
+          summary: "The {{ $labels.kind }} of team {{ $labels.team }} are not being delivered."
           runbook: docs/runbooks/delivery-failing.md
           runbook_url: "{{ $externalLabels.runbooks }}/delivery-failing.md"
       - alert: OastExportDelayed
@@ -345,7 +345,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Deleting a version of team {{ $labels.team }} from the Azure gallery fails."
+          summary: "Deleting a version of team {{ $labels.team }} from the Azure gallery is failing."
           runbook: docs/runbooks/gallery-removal.md
           runbook_url: "{{ $externalLabels.runbooks }}/gallery-removal.md"
       - alert: OastWebhooksRefused
@@ -367,7 +367,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the instances of team {{ $labels.team }} do not serve."
+          summary: "{{ $value | humanizePercentage }} of the instances of team {{ $labels.team }} are out of service."
           runbook: docs/runbooks/instances-unavailable.md
           runbook_url: "{{ $externalLabels.runbooks }}/instances-unavailable.md"
       - alert: OastProviderUnreachable
@@ -405,7 +405,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "A rollout to fleet {{ $labels.fleet }} of team {{ $labels.team }} ended with instances that are not where they should be."
+          summary: "A rollout to fleet {{ $labels.fleet }} of team {{ $labels.team }} ended with instances that need attention."
           runbook: docs/runbooks/rollout-failed.md
           runbook_url: "{{ $externalLabels.runbooks }}/rollout-failed.md"
       - alert: OastRolloutPaused
@@ -415,7 +415,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The rollout to fleet {{ $labels.fleet }} of team {{ $labels.team }} has waited for a person for hours."
+          summary: "The rollout to fleet {{ $labels.fleet }} of team {{ $labels.team }} has been waiting for an operator for hours."
           runbook: docs/runbooks/rollout-paused.md
           runbook_url: "{{ $externalLabels.runbooks }}/rollout-paused.md"
       - alert: OastGatesUnknown
@@ -455,7 +455,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Fleet {{ $labels.fleet }} of team {{ $labels.team }} holds its size, because its demand is unknown."
+          summary: "Fleet {{ $labels.fleet }} of team {{ $labels.team }} is not scaling, because its demand is unknown."
           runbook: docs/runbooks/fleet-scaling.md
           runbook_url: "{{ $externalLabels.runbooks }}/fleet-scaling.md"
       - alert: OastImageStale
@@ -509,6 +509,6 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Azure throttles more than 5% of the farm's API calls."
+          summary: "Azure is throttling more than 5% of the farm's API calls."
           runbook: docs/runbooks/azure-throttled.md
           runbook_url: "{{ $externalLabels.runbooks }}/azure-throttled.md"

@@ -148,7 +148,7 @@ async fn members_make_backups_on_a_schedule_and_report_failures() -> Result<()> 
         until("doctor names the failure", START, async || {
             let said = farm.cli().run(&["doctor"])?.said();
             Ok(seen(
-                said.contains("make the backup directory").then_some(()),
+                said.contains("create the backup directory").then_some(()),
                 said,
             ))
         })

@@ -104,12 +104,18 @@ async fn a_member_with_a_bad_disk_says_what_to_do_and_comes_back_when_it_is_mend
         (
             "after-a-failed-fsync",
             Fault::Sync,
-            ["did not keep the raft log", "start the member again"],
+            [
+                "the raft log could not be written",
+                "start the member again",
+            ],
         ),
         (
             "after-a-failed-write",
             Fault::Write,
-            ["Check the disk and make room", "start the member again"],
+            [
+                "Check the disk and free some space",
+                "start the member again",
+            ],
         ),
     ] {
         // The leader: what it was about to acknowledge must come through the others.
@@ -130,7 +136,7 @@ async fn a_member_with_a_bad_disk_says_what_to_do_and_comes_back_when_it_is_mend
     farm.kill(&member).await?;
     farm.fault(&member, Some((Fault::Change, EROFS)))?;
     farm.begin(&member).await?;
-    let parts = ["Read-only file system", "see that it can be written"];
+    let parts = ["Read-only file system", "check that it is writable"];
     farm.explain(exited(&farm, &member, 1, &parts).await)?;
     write(&farm, "without-the-read-only-one", victim).await?;
     written.push("without-the-read-only-one");

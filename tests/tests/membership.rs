@@ -169,7 +169,7 @@ async fn change(farm: &Farm) -> Result<usize> {
     let silent = rest[0].to_string();
     until("its silence is noticed", START, async || {
         let said = cli.run(&["operator", "raft", "transfer-leader", &silent])?;
-        let noticed = said.said().contains("not answered lately");
+        let noticed = said.said().contains("not responded recently");
         Ok(seen(noticed.then_some(()), said.said()))
     })
     .await?;

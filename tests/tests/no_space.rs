@@ -181,7 +181,11 @@ async fn a_member_with_a_full_disk_stays_readable_and_comes_back_by_itself() -> 
     let mut small = Small::new(&oast)?;
     small.start()?;
     init(&small).await?;
-    ensure!(!small.log().contains("is rebuilt"), "{}", small.log());
+    ensure!(
+        !small.log().contains("Rebuilding the state"),
+        "{}",
+        small.log()
+    );
     let api = small.api()?;
     let apply = oast_proto::v1::ApplyResourceRequest {
         request_id: "team".into(),
@@ -306,7 +310,11 @@ async fn a_member_with_a_full_disk_stays_readable_and_comes_back_by_itself() -> 
     for run in acknowledged.keys() {
         ensure!(runs.contains(run), "{run} is lost: {}", small.log());
     }
-    ensure!(!small.log().contains("is rebuilt"), "{}", small.log());
+    ensure!(
+        !small.log().contains("Rebuilding the state"),
+        "{}",
+        small.log()
+    );
     Ok(())
 }
 

@@ -261,7 +261,10 @@ impl Scene {
         let shown = cli
             .run(&["resource", "show", "repository", "github"])?
             .said();
-        ensure!(shown.contains("statuses fail since"), "{shown}");
+        ensure!(
+            shown.contains("statuses have been failing since"),
+            "{shown}"
+        );
         let metrics = http::get(&self.farm.address(leader), "/metrics")?.body;
         ensure!(metrics.contains(r#"oast_outbox_problems{kind="statuses",team="demo"} 1"#));
         self.farm.kill(&format!("member-{leader}")).await?;

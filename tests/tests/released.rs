@@ -166,7 +166,7 @@ async fn open(test: &str, release: Release, lay_out: Found) -> Result<()> {
 async fn continue_farm(farm: &Farm, release: Release) -> Result<()> {
     for member in MEMBERS {
         let log = farm.log(&format!("member-{member}"));
-        ensure!(!log.contains("The state is rebuilt"), "{log}");
+        ensure!(!log.contains("Rebuilding the state"), "{log}");
     }
     // An operator holds the version: the farm works all the same, as its members did before.
     let version = farm.version().await?;

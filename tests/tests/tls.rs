@@ -98,7 +98,7 @@ async fn runs_complete_over_mutual_tls_and_strangers_are_refused() -> Result<()>
         ("foreign", "belongs to the farm `test`, this is `evil`"),
         (
             "gullible",
-            "the other end does not know who signed the certificate",
+            "the peer does not trust the certificate's issuer",
         ),
     ];
     for (name, words) in said {
@@ -114,7 +114,7 @@ async fn runs_complete_over_mutual_tls_and_strangers_are_refused() -> Result<()>
         .cli()
         .env("OAST_ADDR", &format!("https://{port}"))
         .run(&["whoami", "--ca", &ca])?;
-    said.failed(4, &["this port is for members and workers of the farm"])?;
+    said.failed(4, &["this is the internal port"])?;
     // And without the authority.
     let said = farm
         .cli()
@@ -204,7 +204,7 @@ async fn certificates_are_renewed_under_load_and_nothing_is_interrupted() -> Res
     for name in farm.names() {
         let log = farm.log(&name);
         for bad in [
-            "The connection to a peer is lost",
+            "Lost the connection to a peer",
             "The session with the leader has ended",
         ] {
             ensure!(!log.contains(bad), "{name}: {log}");

@@ -71,7 +71,9 @@ mod tests {
     #[test]
     fn every_metric_is_listed_with_its_labels_and_meaning() {
         let text = text();
-        assert!(text.contains("oast_runs_total{team,outcome}  counter\n    Ended runs by outcome"));
+        assert!(
+            text.contains("oast_runs_total{team,outcome}  counter\n    Finished runs by outcome")
+        );
         assert_eq!(text.lines().count(), 2 * Metric::ALL.len());
     }
 

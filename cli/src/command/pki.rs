@@ -269,7 +269,7 @@ mod tests {
     #[test]
     fn json_has_the_words_as_keys() {
         assert_eq!(camel("Valid until"), "validUntil");
-        assert_eq!(camel("Answers for hosts"), "answersForHosts");
+        assert_eq!(camel("Valid for hosts"), "answersForHosts");
         assert_eq!(camel("Key"), "key");
     }
 
@@ -334,7 +334,7 @@ mod tests {
             init(&dir, "acme", None, output)
                 .expect_err("twice")
                 .to_string()
-                .contains("not overwritten")
+                .contains("not be overwritten")
         );
         issue(&dir, "m1", &hosts, (&out, &at), lives, false, output).expect("issued");
         assert!(issue(&dir, "m1", &hosts, (&out, &at), lives, false, output).is_err());

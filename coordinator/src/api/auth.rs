@@ -181,7 +181,7 @@ impl ApiCaller {
         }
         let role = verb.needs().as_str();
         let message = format!(
-            "this run belongs to a deleted team `{team}`: it needs the role {role} of the whole farm"
+            "this run belongs to a deleted team `{team}`: it needs the role {role} for the whole farm"
         );
         Err(status::error(Code::PermissionDenied, "DENIED", message))
     }
@@ -220,7 +220,7 @@ impl ApiService {
             return Ok(Principal::user("member", TeamRole::Viewer, None));
         }
         let unknown = || {
-            let message = "this token is not known here: it was revoked or is another farm's";
+            let message = "this token is unknown: it was revoked or belongs to another farm";
             Err(status::unauthenticated(message))
         };
         if token.is_empty() || token.len() > TOKEN_MAX {
@@ -258,9 +258,9 @@ impl ApiService {
             Some(end) if token.is_expired(self.farm.clock().wall()) => {
                 let another = match token.person {
                     Some(_) => "sign in again: `oast login`",
-                    None => "an administrator makes another: `oast operator token create`",
+                    None => "ask an administrator for a new one: `oast operator token create`",
                 };
-                let message = format!("this token was good until {end}: {another}");
+                let message = format!("this token expired at {end}: {another}");
                 Err(status::unauthenticated(message))
             }
             _ => view.holder(token).ok_or_else(|| {
@@ -419,7 +419,7 @@ pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
         Some(limit) => match timeout(&*clock, limit, served).await {
             Ok(response) => response,
             Err(_) => {
-                let message = format!("not answered within {limit:?}");
+                let message = format!("no response within {limit:?}");
                 answer(status::error(Code::DeadlineExceeded, "DEADLINE", message))
             }
         },

@@ -77,7 +77,7 @@ impl Changes for ApiService {
         }
         let slots = self.watches.clone();
         let slot = slots.try_acquire_owned().map_err(|_| {
-            let message = format!("{WATCHES_MAX} watches are open on this member: end some");
+            let message = format!("{WATCHES_MAX} watches are open on this member: close some");
             status::error(Code::ResourceExhausted, "OVERLOADED", message)
         })?;
         // Linearizable, so that a position from any member is known here.
@@ -112,14 +112,14 @@ fn check_resumable(view: &FarmView, from: Seq) -> Result<(), Status> {
     };
     let (reason, message) = if from.epoch() != newest.epoch() {
         let message = format!(
-            "position {from} is of epoch {}, the farm was restored and is in epoch {}: list again and watch from there",
+            "position {from} is from epoch {}, but the farm was restored and is in epoch {}: list again and watch from there",
             from.epoch(),
             newest.epoch()
         );
         ("ANOTHER_EPOCH", message)
     } else if from > newest {
         let message =
-            format!("position {from} was never reached, the newest is {newest}: list again");
+            format!("position {from} was never reached; the newest is {newest}: list again");
         ("FUTURE", message)
     } else if from < oldest {
         let message = format!(
@@ -182,7 +182,7 @@ impl ApiService {
             drop(view);
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() {
-                    return Err(status::error(Code::Unavailable, "STOPPING", "this member stops"));
+                    return Err(status::error(Code::Unavailable, "STOPPING", "this member is stopping"));
                 },
                 () = clock.sleep(PROGRESS) => {}
             }
@@ -366,7 +366,7 @@ impl ChangeFilter {
             .iter()
             .find(|kind| !known.contains(&kind.as_str()))
         {
-            let message = format!("`{wrong}` is none of {}", known.join(", "));
+            let message = format!("`{wrong}` is not one of {}", known.join(", "));
             return Err(status::invalid("filter.kinds", message));
         }
         Ok(ChangeFilter {

@@ -62,7 +62,7 @@ impl ApiService {
         let id = request_id(&asked.request_id)?;
         let reason = reason(asked.reason)?;
         if !asked.restore && reason.trim().is_empty() {
-            let why = "say why, for those who find it revoked";
+            let why = "give a reason for the revocation";
             return Err(status::invalid("reason", why));
         }
         let view = self.farm.read().await?;

@@ -31,7 +31,7 @@ impl ApiService {
         };
         let version = caller.name_of_version(found);
         if found.image.azure.is_some() {
-            let message = format!("{version} was baked on Azure, and its disk is there");
+            let message = format!("{version} was baked on Azure, so its disk is stored there");
             return Err(status::invalid("version", message));
         }
         let note = found.revoked.as_ref().map_or("", |_| " (revoked)");
@@ -73,7 +73,8 @@ fn hash_disk(
     let manifest = manifest.map_err(|err| status::internal(&err))?;
     let length = manifest.len();
     if is_vhd && (length == 0 || length % vhd::ALIGNMENT != 0) {
-        let message = format!("a VHD needs whole MiB, the disk has {length} bytes");
+        let message =
+            format!("a VHD must be a whole number of MiB, but the disk has {length} bytes");
         return Err(status::error(
             Code::FailedPrecondition,
             "NOT_ALIGNED",

@@ -203,11 +203,11 @@ fn note(execution: &CommandExecution, task: &Task) -> String {
     let error = errored.and_then(|attempt| attempt.ended.as_ref());
     match (execution.stage, error) {
         (Some(CommandStage::Remove), Some((_, why))) => {
-            format!("its instance is not deleted yet: {why}")
+            format!("its instance has not been deleted yet: {why}")
         }
         (Some(CommandStage::Remove), None) => "its instance is being deleted".to_owned(),
         (_, Some((_, why))) => format!("an attempt ended with an error: {why}"),
-        (_, None) if task.token().is_none() => "waits for a worker".to_owned(),
+        (_, None) if task.token().is_none() => "waiting for a worker".to_owned(),
         (_, None) => String::new(),
     }
 }

@@ -192,7 +192,8 @@ fn webhook_url(
 ) -> Result<String, Status> {
     let is_web = base.starts_with("https://") || base.starts_with("http://");
     if !is_web || host_of(base).is_none() || base.contains(['@', '?', '#']) {
-        let why = "the farm's address is an HTTP or HTTPS URL, such as https://farm.example.com";
+        let why =
+            "the farm's address must be an HTTP or HTTPS URL, such as https://farm.example.com";
         return Err(status::invalid("farm_url", why));
     }
     let base = base.trim_end_matches('/');

@@ -102,7 +102,7 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
             "fleet `{name}` runs Windows, which has no guest daemon: use `azure.logs` and Azure's Run Command"
         ),
         Some(version) => format!(
-            "fleet `{name}` runs {version}, which has no guest daemon: declare `app.services` in its pipeline and roll the result out"
+            "fleet `{name}` runs {version}, which has no guest daemon: declare `app.services` in its pipeline and roll out the result"
         ),
     };
     status::error(Code::FailedPrecondition, "NO_DAEMON", message)

@@ -94,7 +94,7 @@ impl ApiService {
             (Some(error), _) => ("failing", error),
             (None, None | Some(WaitReason::Next)) => ("deleting", String::new()),
             (None, Some(WaitReason::Backoff(_))) => {
-                ("queued", "earlier deletions go first".to_owned())
+                ("queued", "waiting for earlier deletions".to_owned())
             }
             (None, Some(wait @ WaitReason::Busy { .. })) => ("queued", wait.to_string()),
             (None, Some(wait)) => ("blocked", wait.to_string()),

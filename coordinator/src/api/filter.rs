@@ -255,7 +255,7 @@ pub(super) fn text(field: &str, text: &str) -> Result<String, Status> {
 
 fn phases(asked: &[String], known: &[&str]) -> Result<BTreeSet<String>, Status> {
     if let Some(wrong) = asked.iter().find(|phase| !known.contains(&phase.as_str())) {
-        let message = format!("`{wrong}` is none of {}", known.join(", "));
+        let message = format!("`{wrong}` is not one of {}", known.join(", "));
         return Err(status::invalid("phases", message));
     }
     Ok(asked.iter().cloned().collect())

@@ -48,7 +48,7 @@ pub(super) fn forwarded_request<T>(
     let mut request = tonic::Request::new(message);
     let shown = format!("Bearer {}", caller.token.expose());
     let mut shown = MetadataValue::try_from(shown)
-        .map_err(|_| status::unauthenticated("the token is no header value"))?;
+        .map_err(|_| status::unauthenticated("the token is not a valid header value"))?;
     shown.set_sensitive(true);
     request.metadata_mut().insert("authorization", shown);
     request

@@ -28,7 +28,7 @@ pub(super) fn check_addresses(addresses: &[String]) -> Result<(), Status> {
     }
     for address in addresses {
         if !is_address(address) {
-            let message = format!("`{address}` is no host:port");
+            let message = format!("`{address}` is not a host:port");
             return Err(status::invalid("addresses", message));
         }
     }
@@ -73,7 +73,7 @@ impl ApiService {
         change: MembershipChange,
     ) -> Result<Vec<u64>, Status> {
         if request_id.is_empty() || request_id.len() > REQUEST_ID_MAX {
-            let message = format!("1 to {REQUEST_ID_MAX} characters are needed");
+            let message = format!("it must have 1 to {REQUEST_ID_MAX} characters");
             return Err(status::invalid("request_id", message));
         }
         tracing::info!(principal = %caller.principal.name, request_id, ?change, "An administrator is changing the membership.");

@@ -292,7 +292,7 @@ impl Images for ApiService {
         let Some(blob) = blob else {
             let message = match asked.document.as_str() {
                 "scan" => format!(
-                    "no scanner has judged {}: its pipeline has no `scan` among its tests",
+                    "{} has not been scanned: its pipeline has no `scan` among its tests",
                     asked.version
                 ),
                 document => format!(
@@ -333,7 +333,7 @@ impl Images for ApiService {
         let image = found.image.clone();
         if let Some(azure) = &image.azure {
             let mut message = format!(
-                "{} was baked on Azure, and its disk is there",
+                "{} was baked on Azure, so its disk is stored there",
                 asked.version
             );
             if !shown.read_only {
@@ -357,7 +357,8 @@ impl Images for ApiService {
                 (v1::ExportHeader { size: raw, digest }, None)
             }
             "vhd" if raw == 0 || raw % vhd::ALIGNMENT != 0 => {
-                let message = format!("a VHD needs whole MiB, the disk has {raw} bytes");
+                let message =
+                    format!("a VHD must be a whole number of MiB, but the disk has {raw} bytes");
                 return Err(status::error(
                     Code::FailedPrecondition,
                     "NOT_ALIGNED",

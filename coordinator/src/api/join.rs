@@ -27,8 +27,8 @@ impl WorkerTokens for ApiService {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
         let Some(identity) = &self.identity else {
-            let message = "this farm runs without TLS, on one machine: its workers share a token and \
-                 need no certificates; `oast operator pki init` begins a farm with them";
+            let message = "this farm runs without TLS, on one machine: its workers share a token \
+                 and need no certificates; `oast operator pki init` sets up a farm with TLS";
             return Err(status::error(Code::FailedPrecondition, "NO_TLS", message));
         };
         let asked = request.into_inner();

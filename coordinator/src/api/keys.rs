@@ -55,7 +55,7 @@ impl ApiService {
         self.authorize_key_change(caller).await?;
         let id = request_id(&asked.request_id)?;
         if asked.reason.len() > REASON_MAX {
-            let message = format!("a reason has at most {REASON_MAX} bytes");
+            let message = format!("a reason can have at most {REASON_MAX} bytes");
             return Err(status::invalid("reason", message));
         }
         let command = self.secrets.rotation(asked.reason, asked.force)?;

@@ -34,7 +34,9 @@ pub(super) fn of_deletion(
                 .get(key(ScopedKind::Repository).as_str());
             let hosted = record.and_then(|record| record.spec.hosted());
             let history = hosted.map(|name| {
-                format!("Its history stays, until `oast resource release repository {name}`.")
+                format!(
+                    "Its history remains until you run `oast resource release repository {name}`."
+                )
             });
             history.into_iter().collect()
         }

@@ -43,7 +43,7 @@ impl<T> StreamWriter<T> {
         let data = std::mem::take(&mut self.waiting).into();
         self.sender
             .blocking_send(Ok((self.message)(data)))
-            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client has gone"))
+            .map_err(|_| io::Error::new(io::ErrorKind::BrokenPipe, "the client has disconnected"))
     }
 }
 

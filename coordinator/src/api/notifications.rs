@@ -66,7 +66,7 @@ impl ApiService {
         let error = match timeout(&**clock, SAMPLE_LIMIT, sending).await {
             Ok(Ok(())) => String::new(),
             Ok(Err((_, message))) => message,
-            Err(_) => format!("no answer within {} s", SAMPLE_LIMIT.as_secs()),
+            Err(_) => format!("no response within {} s", SAMPLE_LIMIT.as_secs()),
         };
         let medium = rule.target().map_or("", |(medium, _)| medium.as_str());
         v1::NotificationTest {

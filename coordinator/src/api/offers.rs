@@ -61,7 +61,7 @@ impl ApiService {
         };
         waiting.refusal = match view.dry_run(self.farm.clock().wall(), &caller.principal, command) {
             Ok(CommandReply::Unchanged) if waiting.kind == "approval" => {
-                "you have approved it already".to_owned()
+                "you have already approved it".to_owned()
             }
             Ok(_) => String::new(),
             Err(CommandRejection::Denied(_)) => {

@@ -685,7 +685,7 @@ fn person(user: String, groups: Vec<String>) -> Result<Option<UserIdentity>, Sta
         |name: &String| (1..=NAME_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     if !fits(&user) || groups.len() > GROUPS_MAX || !groups.iter().all(fits) {
         let message = format!(
-            "a person has a name of at most {NAME_MAX} characters, and at most {GROUPS_MAX} groups"
+            "a user's name can have at most {NAME_MAX} characters, and a user at most {GROUPS_MAX} groups"
         );
         return Err(status::invalid("user", message));
     }
@@ -699,7 +699,7 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
     let hex = hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     match hash.len() == 64 && hex {
         true => Ok(()),
-        false => Err(status::invalid(field, "64 hex digits are needed")),
+        false => Err(status::invalid(field, "it must have 64 hex digits")),
     }
 }
 
@@ -708,7 +708,7 @@ impl ApiService {
         if self.peer_token.matches(shown.as_bytes()) {
             return Ok(());
         }
-        let message = "the bootstrap secret is not the one of this member's configuration";
+        let message = "the bootstrap secret does not match this member's configuration";
         let status = status::error(Code::PermissionDenied, "BOOTSTRAP", message);
         self.note_denied_entry(None, "requested an administrator token for", &status);
         Err(status)

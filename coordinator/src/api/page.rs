@@ -72,14 +72,14 @@ fn read<T: DeserializeOwned>(token: &str, filter: ListFilter) -> Result<Option<T
     if token.is_empty() {
         return Ok(None);
     }
-    let wrong = || status::invalid("page_token", "it is none that this farm gave out");
+    let wrong = || status::invalid("page_token", "it was not issued by this farm");
     if token.len() > TOKEN_MAX {
         return Err(wrong());
     }
     let bytes = URL_SAFE_NO_PAD.decode(token).map_err(|_| wrong())?;
     let (of, last): (ListFilter, T) = codec::decode(&bytes).map_err(|_| wrong())?;
     if of != filter {
-        let message = "it belongs to another list: filters stay the same from page to page";
+        let message = "it belongs to another list: use the same filters for every page";
         return Err(status::invalid("page_token", message));
     }
     Ok(Some(last))

@@ -82,7 +82,7 @@ pub(super) async fn relay<T>(
                 return Ok(());
             }
         }
-        let message = format!("the connection to {worker} broke");
+        let message = format!("the connection to {worker} was lost");
         Err(status::error(Code::Unavailable, "NO_WORKER", message))
     };
     tokio::select! {

@@ -128,7 +128,7 @@ pub(super) fn settings_notes(view: &Ledger, wanted: &Resource, hold: bool) -> Ve
         .collect();
     if stored.is_some_and(|fleet| fleet.good.is_some() && fleet.spec.local != spec.local) {
         notes.push(format!(
-            "Running instances keep their old `local`. To give all the new one: oast fleet restart {name}"
+            "Running instances keep their old `local`. To update them: oast fleet restart {name}"
         ));
         notes.push(
             "`local` is not part of a release, so a rollback keeps the new one. It must also suit the current release."

@@ -531,7 +531,7 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));
     let lenient = lenient.map(|fleet| {
         format!(
-            "The requester of a rollout of fleet {} may approve it, as its last pipeline allows: without `allowRequester: true` that ends when the pipeline runs again.",
+            "The requester of a rollout of fleet {} may approve it, because its last pipeline allows that. Without `allowRequester: true`, this ends when the pipeline runs again.",
             fleet.spec.name
         )
     });
@@ -539,7 +539,7 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
     let open = (is_open && view.teams().len() > 1).then(|| {
         let (name, team) = (&wanted.name, &wanted.team);
         format!(
-            "The machines of fleet {name} work for all teams, and the operators of team {team} choose their image. To limit them: oast operator worker reserve {name} {team}"
+            "The VMs of fleet {name} work for all teams, and the operators of team {team} choose their image. To limit them: oast operator worker reserve {name} {team}"
         )
     });
     let after = wanted
@@ -578,7 +578,7 @@ fn first_rollout_note(view: &Ledger, wanted: &resource::FleetSpec) -> Option<Str
     let record = record.filter(|record| record.team == wanted.team)?;
     let number = record.channels.get(&wanted.channel.channel)?;
     Some(format!(
-        "Fleet {name} has no version yet. To start its channel's: oast rollout start {name} {image}:{number}"
+        "Fleet {name} has no version yet. To roll out its channel's version: oast rollout start {name} {image}:{number}"
     ))
 }
 
@@ -652,7 +652,7 @@ pub(super) fn read(document: &str) -> Result<Resource, Status> {
     match <[Resource; 1]>::try_from(resources) {
         Ok([resource]) => Ok(resource),
         Err(several) => {
-            let message = format!("one resource at a time, this has {}", several.len());
+            let message = format!("expected one resource, found {}", several.len());
             Err(status::invalid("document", message))
         }
     }

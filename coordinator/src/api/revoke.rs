@@ -32,7 +32,7 @@ impl ApiService {
         let id = request_id(&asked.request_id)?;
         let reason = reason(asked.reason)?;
         if reason.trim().is_empty() {
-            let why = "say why, for those who find it revoked";
+            let why = "give a reason for the revocation";
             return Err(status::invalid("reason", why));
         }
         let view = self.farm.read().await?;
@@ -58,7 +58,7 @@ impl ApiService {
         // The revocation is in force without its markers, and `revoked::run` keeps trying.
         let marked = timeout(&**self.farm.clock(), MARK_WITHIN, marking).await;
         if !matches!(marked, Ok(Ok(Ok(())))) {
-            tracing::warn!(%layer, "A revoked layer is not marked in the store yet.");
+            tracing::warn!(%layer, "A revoked layer has not been marked in the store yet.");
         }
         Ok(answer)
     }
@@ -86,7 +86,7 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         return Ok(layer);
     }
     if text.len() < PREFIX_MIN || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let why = format!("a layer's key or address, or at least {PREFIX_MIN} letters of it");
+        let why = format!("a layer's key or address, or at least {PREFIX_MIN} characters of it");
         return Err(status::invalid("layer", why));
     }
     let known = ledger.layers().iter();
@@ -102,7 +102,7 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         (1, Some(layer)) => Ok(*layer),
         (0, _) => Err(status::not_found("layer", text)),
         (count, _) => {
-            let message = format!("{count} layers begin with {text}: give more letters");
+            let message = format!("{count} layers begin with {text}: give more characters");
             Err(status::ambiguous(message))
         }
     }

@@ -56,7 +56,7 @@ impl ApiService {
         let id = request_id(&asked.request_id)?;
         let reason = reason(asked.reason)?;
         if asked.frozen && reason.trim().is_empty() {
-            let why = "say why, for those who find it frozen";
+            let why = "give a reason for the freeze";
             return Err(status::invalid("reason", why));
         }
         let fleet = match asked.fleet.as_str() {
@@ -117,7 +117,8 @@ impl ApiService {
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
         let version = match asked.version.as_str() {
             "" => view.rollback_target(fleet).ok_or_else(|| {
-                let message = format!("fleet `{name}` has no earlier good version to roll back to");
+                let message =
+                    format!("fleet `{name}` has no earlier stable version to roll back to");
                 status::error(Code::FailedPrecondition, "WRONG_STATE", message)
             })?,
             text => images::find_in(&view, team, text, caller)?.version.clone(),
@@ -150,7 +151,7 @@ impl ApiService {
         };
         let back = fleet.is_way_back(&version, &settings, now);
         let plan = forecast(&preview, &seen, &settings.to.of(&version), back).map_err(|why| {
-            let message = format!("this rollout could not come to its end: {why}");
+            let message = format!("this rollout could not finish: {why}");
             status::error(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
         let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
@@ -233,7 +234,7 @@ fn start_blocker(
 ) -> String {
     let owner = view.versions().get(version).map(|version| &version.team);
     if owner.is_some_and(|owner| *owner != fleet.spec.team) {
-        return format!("{version} belongs to another team than the fleet");
+        return format!("{version} and the fleet belong to different teams");
     }
     if let Some(unready) = view.rollout_blocker(fleet, version) {
         return unready;
@@ -243,7 +244,7 @@ fn start_blocker(
         return format!("{version} was rolled back here: `oast rollout retry {by}` tries it again");
     }
     if let Some(open) = &fleet.active {
-        return format!("rollout {open} is open");
+        return format!("rollout {open} is in progress");
     }
     let frozen = view.frozen(&fleet.spec.name);
     frozen.map_or_else(String::new, |frozen| format!("frozen {frozen}"))

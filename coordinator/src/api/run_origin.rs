@@ -72,7 +72,7 @@ fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOr
 /// The head of a watched branch runs as that branch.
 fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOrigin, Status> {
     if digits.len() < DIGITS_MIN || !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        let message = format!("a commit's id has at least {DIGITS_MIN} hex digits");
+        let message = format!("a commit ID must have at least {DIGITS_MIN} hex digits");
         return Err(status::invalid("branch", message));
     }
     let default = view.default_branch(&spec.name);

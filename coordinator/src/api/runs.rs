@@ -127,7 +127,7 @@ impl Runs for ApiService {
         caller.may_on_record(&view, AccessVerb::Run, &found.team, run.0)?;
         if found.ended() {
             let reason = found.reason.map(|it| it.to_string()).unwrap_or_default();
-            let message = format!("run {run} has ended already: {reason}");
+            let message = format!("run {run} has already ended: {reason}");
             return Err(status::error(
                 Code::FailedPrecondition,
                 "WRONG_STATE",
@@ -159,7 +159,7 @@ impl Runs for ApiService {
                 let phase = record.run.phase();
                 if phase != RunPhase::Ended(EndStatus::Cancelled) {
                     let phase = convert::run_phase(phase);
-                    let message = format!("run {run} has ended already: {phase}");
+                    let message = format!("run {run} has already ended: {phase}");
                     let code = Code::FailedPrecondition;
                     return Err(status::error(code, "WRONG_STATE", message));
                 }
@@ -520,7 +520,7 @@ fn reasons(run: &v1::Run) -> String {
 /// The error for a ledger reply that does not match the command, which means that the request id
 /// was reused.
 pub(super) fn request_id_reused() -> Status {
-    let message = "this request id was used for something else before: choose another";
+    let message = "this request id was already used for a different request: choose another";
     status::error(Code::FailedPrecondition, "REQUEST_ID_REUSED", message)
 }
 
@@ -549,7 +549,7 @@ where
 /// The request id, if the caller sent one.
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
-        let message = format!("a request id has at most {REQUEST_ID_MAX} plain characters");
+        let message = format!("a request id can have at most {REQUEST_ID_MAX} plain characters");
         return Err(status::invalid("request_id", message));
     }
     Ok(Some(text.to_owned()).filter(|text| !text.is_empty()))
@@ -559,7 +559,7 @@ pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
 /// state.
 pub(super) fn reason(text: String) -> Result<String, Status> {
     if text.len() > REASON_MAX {
-        let message = format!("a reason has at most {REASON_MAX} bytes");
+        let message = format!("a reason can have at most {REASON_MAX} bytes");
         return Err(status::invalid("reason", message));
     }
     Ok(text)

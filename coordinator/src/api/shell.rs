@@ -37,7 +37,7 @@ impl ApiService {
     ) -> Result<ResponseStream<v1::ShellOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
         let Some(Input::Open(asked)) = first.and_then(|first| first.input) else {
-            return Err(status::invalid("input", "a shell begins with `open`"));
+            return Err(status::invalid("input", "a shell must begin with `open`"));
         };
         if let Some(leader) = self.leader_connection(&caller)? {
             let first = v1::ShellInput {
@@ -61,7 +61,7 @@ impl ApiService {
         let by = caller.principal.name.to_string();
         let wanted = shell_source(&record, asked.step, by)?;
         let (step, title) = (wanted.order.step, wanted.title);
-        info!(run = %id, step, by = wanted.order.by, "A shell is opened.");
+        info!(run = %id, step, by = wanted.order.by, "Opened a shell.");
         let team = record.run.team;
         let opening = self.live_state.shell(wanted.order, scope, wanted.near);
         let end = opening.await?;
@@ -101,7 +101,7 @@ fn for_user(message: From, opened: &v1::ShellOpened) -> Result<Option<v1::ShellO
         From::Printed(bytes) => Output::Printed(bytes),
         From::Exit(code) => Output::Exit(code),
         From::Failed(why) => {
-            let message = format!("{} opens no shell: {why}", opened.worker);
+            let message = format!("{} cannot open a shell: {why}", opened.worker);
             return Err(status::error(Code::FailedPrecondition, "NO_SHELL", message));
         }
         From::Id(_) | From::Stderr(_) | From::Lines(_) | From::Moved(_) => return Ok(None),
@@ -133,7 +133,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
             .or_else(|| steps.iter().position(|step| undone(&step.phase)))
             .ok_or_else(|| {
                 wrong(format!(
-                    "every step of run {} was done; name the one to look before: 1 to {}",
+                    "every step of run {} has finished; name the step before which to open the shell: 1 to {}",
                     run.id,
                     steps.len().saturating_sub(1)
                 ))
@@ -141,7 +141,7 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     let Some(below) = place.checked_sub(1) else {
         return Err(wrong(format!(
-            "there is nothing below the base, and run {} has no other step to look before",
+            "a shell cannot open before the base, and run {} has no other step",
             run.id
         )));
     };
@@ -154,12 +154,12 @@ fn shell_source(record: &RunRecord, step: Option<u32>, by: String) -> Result<She
     };
     if below.stage != step.stage {
         return Err(wrong(format!(
-            "step {place} is a base, and there is nothing below it; name a later step"
+            "step {place} is a base, so a shell cannot open before it; name a later step"
         )));
     }
     let StepPhase::Done { layer, .. } = &below.phase else {
         return Err(wrong(format!(
-            "step {} was not done, so there is no state after it",
+            "step {} has not finished, so there is no state after it",
             place - 1
         )));
     };

@@ -187,7 +187,7 @@ impl ApiService {
     ) -> Result<T, Status> {
         let Ok(place) = self.asking.clone().try_acquire_owned() else {
             self.sign_ins.unavailable.inc();
-            let message = "many people sign in at this moment: try again in a few seconds";
+            let message = "too many sign-ins are in progress: try again in a few seconds";
             return Err(status::error(
                 Code::ResourceExhausted,
                 "OVERLOADED",
@@ -250,7 +250,7 @@ impl ApiService {
             let groups = groupless.or_else(|| describe_groups(&person.groups));
             let reasons: Vec<String> = groups.into_iter().chain(warnings).collect();
             let why = reasons.join("; ");
-            let message = format!("`{who}` signed in, but no team of this farm names them; {why}");
+            let message = format!("`{who}` signed in, but no team of this farm lists them; {why}");
             let status = status::error(Code::PermissionDenied, "NO_TEAM", message);
             self.note_denied_entry(Some(&who), "signed in to", &status);
             return Err(status);
@@ -282,10 +282,10 @@ impl ApiService {
     pub(crate) async fn revoke_own_token(&self, token: &str) -> Result<(), Status> {
         let view = self.farm.read().await?;
         let known = view.token(&auth::hash(token));
-        let known = known.ok_or_else(|| status::unauthenticated("this token is not known here"))?;
+        let known = known.ok_or_else(|| status::unauthenticated("this token is unknown"))?;
         if known.principal.kind != PrincipalKind::User {
             let message =
-                "the workers share this token: `oast operator token revoke worker` ends it";
+                "the workers share this token: revoke it with `oast operator token revoke worker`";
             return Err(status::error(Code::PermissionDenied, "DENIED", message));
         }
         let name = known.principal.name.clone();

@@ -361,7 +361,7 @@ impl ApiService {
         let team = team
             .or_else(|| record.map(|record| record.spec.team.clone()))
             .or(own)
-            .ok_or_else(|| status::invalid("team", "say for which team this runs"))?;
+            .ok_or_else(|| status::invalid("team", "specify the team for this run"))?;
         caller.may(AccessVerb::Run, Some(&team))?;
         if !view.teams().contains(&team) {
             return Err(status::not_found("team", team));
@@ -376,14 +376,14 @@ impl ApiService {
         if let Some(record) = record
             && view.is_foreign(&team, &record.spec.url)
         {
-            let message = format!("`{}` is the repository of another team", record.spec.url);
+            let message = format!("`{}` belongs to another team", record.spec.url);
             return Err(status::error(Code::PermissionDenied, "DENIED", message));
         }
         check_submission_size(asked)?;
         let origin = match (asked.tree.as_str(), record) {
             ("", Some(record)) => run_origin::of(view, &record.spec, &asked.branch)?,
             ("", None) => {
-                let message = "say what to run: a repository and branch, or an uploaded tree";
+                let message = "specify what to run: a repository and branch, or an uploaded tree";
                 return Err(status::invalid("repository", message));
             }
             (tree, _) => {
@@ -464,7 +464,7 @@ impl<'a> SubmissionQueue<'a> {
         let fresh = asked.tree.is_empty();
         let id = request_id(&asked.request_id)?;
         if id.is_none() {
-            let message = "each submission of many needs an id of its own";
+            let message = "each submission in a batch needs its own id";
             return Err(status::invalid("request_id", message));
         }
         let submit = self
@@ -516,7 +516,7 @@ fn rejected_submission(request_id: String, status: &Status) -> v1::Submitted {
 
 fn check_batch_size(count: usize) -> Result<(), Status> {
     if count > SUBMISSIONS_MAX {
-        let message = format!("at most {SUBMISSIONS_MAX} at once, this has {count}");
+        let message = format!("at most {SUBMISSIONS_MAX} are allowed at once, found {count}");
         return Err(status::invalid("submissions", message));
     }
     Ok(())
@@ -525,18 +525,18 @@ fn check_batch_size(count: usize) -> Result<(), Status> {
 fn check_submission_size(asked: &v1::SubmitRunRequest) -> Result<(), Status> {
     if asked.branch.len() > BRANCH_BYTES_MAX || asked.branch.chars().any(char::is_control) {
         let message =
-            format!("a branch has at most {BRANCH_BYTES_MAX} bytes, all of them printable");
+            format!("a branch can have at most {BRANCH_BYTES_MAX} bytes, all of them printable");
         return Err(status::invalid("branch", message));
     }
     let hex = asked.commit.bytes().all(|b| b.is_ascii_hexdigit());
     if asked.commit.len() > COMMIT_MAX || !hex {
-        let message = format!("a commit has at most {COMMIT_MAX} hex digits");
+        let message = format!("a commit can have at most {COMMIT_MAX} hex digits");
         return Err(status::invalid("commit", message));
     }
     let bytes: usize = asked.inputs.iter().map(|(k, v)| k.len() + v.len()).sum();
     if asked.inputs.len() > INPUTS_MAX || bytes > INPUTS_BYTES {
         let message = format!(
-            "at most {INPUTS_MAX} inputs with {INPUTS_BYTES} bytes together, these are {} with {bytes}",
+            "at most {INPUTS_MAX} inputs with {INPUTS_BYTES} bytes in total are allowed, found {} with {bytes}",
             asked.inputs.len()
         );
         return Err(status::invalid("inputs", message));

@@ -103,7 +103,7 @@ impl ApiService {
                     check(&file, files.len())?;
                     total = total.saturating_add(file.size);
                     if total > TREE_MAX {
-                        let message = format!("a tree has at most {TREE_MAX} bytes");
+                        let message = format!("a tree can have at most {TREE_MAX} bytes");
                         return Err(status::invalid("file", message));
                     }
                     if !file.symlink.is_empty() {
@@ -137,7 +137,7 @@ impl ApiService {
                 }
                 Some(Message::Chunk(chunk)) => {
                     let Some(file) = &mut open else {
-                        return Err(status::invalid("chunk", "it belongs to no file"));
+                        return Err(status::invalid("chunk", "it does not belong to a file"));
                     };
                     file.append_chunk(&chunk).await?;
                 }
@@ -186,7 +186,7 @@ impl OpenFile {
     async fn append_chunk(&mut self, chunk: &[u8]) -> Result<(), Status> {
         let left = self.left.checked_sub(chunk.len() as u64);
         let Some(left) = left else {
-            let message = format!("{} has more bytes than it said", self.path);
+            let message = format!("{} has more bytes than declared", self.path);
             return Err(status::invalid("chunk", message));
         };
         self.left = left;
@@ -206,7 +206,7 @@ async fn finish(open: Option<OpenFile>, files: &mut Vec<SourceFile>) -> Result<(
         return Ok(());
     };
     if open.left > 0 {
-        let message = format!("{} has {} bytes fewer than it said", open.path, open.left);
+        let message = format!("{} is {} bytes shorter than declared", open.path, open.left);
         return Err(status::invalid("chunk", message));
     }
     let executable = open.executable;
@@ -227,7 +227,7 @@ async fn finish(open: Option<OpenFile>, files: &mut Vec<SourceFile>) -> Result<(
 
 fn check(file: &v1::UploadFile, before: usize) -> Result<(), Status> {
     if before >= FILES_MAX {
-        let message = format!("a tree has at most {FILES_MAX} files");
+        let message = format!("a tree can have at most {FILES_MAX} files");
         return Err(status::invalid("file", message));
     }
     if file.path.len() > PATH_MAX || file.symlink.len() > PATH_MAX {

@@ -54,7 +54,7 @@ impl CacheCall {
             names::check(&region).map_err(|why| status::invalid("region", why.to_string()))?;
         }
         let address = request.address.parse::<SocketAddr>();
-        let mut address = address.map_err(|_| status::invalid("address", "it is IP:PORT"))?;
+        let mut address = address.map_err(|_| status::invalid("address", "it must be IP:PORT"))?;
         if let Some(from) = from.filter(|_| address.ip().is_unspecified()) {
             address.set_ip(from.to_canonical());
         }
@@ -75,7 +75,7 @@ impl CacheCall {
         Ok(CacheCall {
             group: CacheGroup { region, teams },
             address,
-            secret: secret.ok_or_else(|| status::invalid("secret", "it has 32 bytes"))?,
+            secret: secret.ok_or_else(|| status::invalid("secret", "it must have 32 bytes"))?,
             wanted: chunks("wanted", &request.wanted)?,
             held: chunks("held", &request.held)?,
             ends_list: request.ends_list,

@@ -240,7 +240,7 @@ impl BackupDirectory {
         let json = fs::read(&path).map_err(at("read", &path))?;
         let parsed = match Digest::of(&json) == self.summary(id)?.index_checksum {
             true => BackupIndex::parse(&json),
-            false => Err(format!("its checksum is not the one in {SUMMARY}")),
+            false => Err(format!("its checksum does not match {SUMMARY}")),
         };
         parsed.map_err(|problem| FarmBackupError::Damaged { path, problem })
     }
@@ -288,7 +288,7 @@ impl WritableBackups {
         if let Err(err) = DirBuilder::new().mode(PRIVATE).create(root)
             && !root.is_dir()
         {
-            return Err(at("make the backup directory", root)(err).into());
+            return Err(at("create the backup directory", root)(err).into());
         }
         // Listed first, because another process may write the label and more at any moment.
         let mut found = children(root)?;

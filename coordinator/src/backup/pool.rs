@@ -85,7 +85,7 @@ impl ObjectPool {
         let problem = |what: &str| Ok(Some(format!("{what} ({})", path.display())));
         let failed = |err: io::Error| match err.kind() {
             io::ErrorKind::NotFound => problem("is missing"),
-            io::ErrorKind::UnexpectedEof => problem("is cut short"),
+            io::ErrorKind::UnexpectedEof => problem("is truncated"),
             _ => problem(&format!("cannot be read: {err}")),
         };
         let mut file = match File::open(&path) {

@@ -144,7 +144,7 @@ impl StoreRepair<'_> {
         if !self.send(manifest, &file)?.is_empty() {
             self.give_up(
                 manifest,
-                "lists chunks that could not be put back".to_owned(),
+                "lists chunks that could not be restored".to_owned(),
             );
         }
         Ok(())
@@ -155,7 +155,7 @@ impl StoreRepair<'_> {
         if !locked(&self.tried).insert(object) {
             return Ok(None);
         }
-        let mut problem = "is in no backup".to_owned();
+        let mut problem = "is not in any backup".to_owned();
         for entry in self.entries(object) {
             if entry.size > OBJECT_BYTES_MAX {
                 "is too large for a repair: restore the backup instead".clone_into(&mut problem);

@@ -87,7 +87,7 @@ impl BackupRestore {
         let (summary, index) = (&backup.summary, &backup.index);
         if config.farm != summary.farm {
             return Err(Refused(format!(
-                "the backup is of farm {0}, and the configuration of {1}: set `farm = \"{0}\"`",
+                "the backup is for farm {0}, but the configuration is for {1}: set `farm = \"{0}\"`",
                 summary.farm, config.farm
             )));
         }
@@ -455,6 +455,6 @@ fn has_id(store: &dyn StoreBackend, wanted: &str) -> Result<bool, FarmBackupErro
 
 fn foreign(place: &str, id: &str) -> FarmBackupError {
     Refused(format!(
-        "{place} belongs to another farm, with the id {id}: restore into an empty place"
+        "{place} belongs to another farm, with the id {id}: restore into an empty location"
     ))
 }

@@ -167,7 +167,7 @@ impl MemberSource {
                 id,
                 bytes = summary.bytes(),
                 fetched_bytes,
-                "Made a complete backup."
+                "Created a complete backup."
             );
         }
         backups.prune(config.keep, &summary.id)?;

@@ -199,7 +199,7 @@ impl BackupService {
             BackupArea::Git => repositories::is_fetchable(name),
         };
         if !is_relative_name(name) || !is_listed {
-            let message = "no backup has a file of this name".to_owned();
+            let message = "no backup file has this name".to_owned();
             return Err(status::error(Code::InvalidArgument, "INVALID", message));
         }
         self.note_once(who, "downloaded", "files for a backup");
@@ -214,8 +214,9 @@ impl BackupService {
         file: Bytes,
     ) -> Result<Vec<StoreObject>, Status> {
         let object = StoreObject::from_name(name);
-        let object = object
-            .ok_or_else(|| status::invalid("name", "it names no chunk or manifest".to_owned()))?;
+        let object = object.ok_or_else(|| {
+            status::invalid("name", "it does not name a chunk or manifest".to_owned())
+        })?;
         let gate = self.farm.store();
         gate.require_room()?;
         // A migration waits for calls on a pinned store.

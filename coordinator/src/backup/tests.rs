@@ -255,7 +255,7 @@ fn verification_names_each_bad_file_and_a_recheck_replaces_them() {
     for wanted in [
         format!("{} is missing", manifest(1).0),
         format!("{} is damaged", manifest(2).0),
-        format!("{LOG} is cut short"),
+        format!("{LOG} is truncated"),
     ] {
         assert!(found.contains(&wanted), "{found}");
     }
@@ -364,7 +364,7 @@ fn a_directory_serves_one_writer_and_one_store_and_must_begin_empty() {
     farm.state().index.store_id = "other".to_owned();
     assert!(refusal(&own).contains("name another directory"));
     assert!(refusal(dir.path()).contains("is not part of a backup"));
-    assert!(refusal(&dir.path().join("unmounted/backup")).contains("make the backup directory"));
+    assert!(refusal(&dir.path().join("unmounted/backup")).contains("create the backup directory"));
 }
 
 #[test]

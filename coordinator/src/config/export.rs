@@ -41,13 +41,13 @@ impl Validate for ExportConfig {
         problems.require(
             self.endpoint.is_some() == self.rule.is_some(),
             "export.rule",
-            "goes with `export.endpoint`: set both or neither",
+            "requires `export.endpoint`: set both or neither",
         );
         let is_http = |url: &str| url.starts_with("http://") || url.starts_with("https://");
         problems.require(
             self.traces.as_deref().is_none_or(is_http),
             "export.traces",
-            "must be a URL with http or https",
+            "must be an HTTP or HTTPS URL",
         );
         problems.require(
             self.farm.as_deref() != Some(""),

@@ -208,7 +208,7 @@ impl<'a> ExportSession<'a> {
                     SendOutcome::Rejected(error) => {
                         warn!(
                             destination,
-                            body.stream, error, "Records were rejected, and are given up."
+                            body.stream, error, "Records were rejected and will not be retried."
                         );
                         self.export.progress.rejected += 1;
                         break count("rejected");
@@ -222,7 +222,7 @@ impl<'a> ExportSession<'a> {
                 (pause, has_failed) = ((2 * pause).min(LONGEST_PAUSE), true);
             }
             if has_failed {
-                info!(destination, "The destination answers again.");
+                info!(destination, "The destination is responding again.");
             }
         }
     }

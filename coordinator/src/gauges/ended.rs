@@ -202,7 +202,7 @@ pub fn count(
             });
             match read.await {
                 Ok(Ok(read)) => seen = read,
-                Ok(Err(error)) => warn!(%error, "Ended work cannot be counted."),
+                Ok(Err(error)) => warn!(%error, "Failed to count finished work."),
                 Err(_) => return,
             }
         }

@@ -102,7 +102,7 @@ async fn run_to_completion<T: Send + 'static>(
         let _ = give.send(work.await);
     });
     done.await.map_err(|_| {
-        let why = "this member stops; try again";
+        let why = "this member is stopping; try again";
         refuse(StatusCode::SERVICE_UNAVAILABLE, why)
     })
 }

@@ -72,7 +72,7 @@ pub enum HostedError {
     #[error(transparent)]
     Lost(#[from] JobLost),
     /// The member is shutting down.
-    #[error("this member stops; try again")]
+    #[error("this member is stopping; try again")]
     Stopped,
     /// A file in the member's data directory or `git_dir` failed.
     #[error("use {}", path.display())]
@@ -84,7 +84,7 @@ pub enum HostedError {
     },
     /// The member's disk is too full for this repository.
     #[error(
-        "this member's disk has no room for {0} more bytes of Git data: enlarge its `data_dir`"
+        "this member's disk has no space for {0} more bytes of Git data: enlarge its `data_dir`"
     )]
     NoRoom(u64),
     /// The store lacks a pack, or it is damaged.

@@ -166,20 +166,20 @@ async fn batch(
     }
     let transfers = &question.transfers;
     if !transfers.is_empty() && !transfers.iter().any(|known| known == "basic") {
-        let message = "only `basic` transfers are done here";
+        let message = "only `basic` transfers are supported";
         return lfs_response(StatusCode::UNPROCESSABLE_ENTITY, message);
     }
     if question.hash_algo.is_some_and(|name| name != "sha256") {
-        return lfs_response(StatusCode::CONFLICT, "objects are named by SHA-256 here");
+        return lfs_response(StatusCode::CONFLICT, "objects must be named by SHA-256");
     }
     let Some(base) = ports::reached_at(&host.address, &headers, authority) else {
-        return lfs_response(StatusCode::BAD_REQUEST, "the request names no host");
+        return lfs_response(StatusCode::BAD_REQUEST, "the request has no host");
     };
     let mut objects = Vec::with_capacity(question.objects.len());
     let mut new_objects = 0;
     for object in question.objects {
         if !is_lfs_oid(&object.oid) {
-            let error = json!({ "code": 422, "message": "its oid is no SHA-256" });
+            let error = json!({ "code": 422, "message": "its oid is not a SHA-256" });
             objects.push(json!({ "oid": object.oid, "size": object.size, "error": error }));
             continue;
         }
@@ -229,7 +229,7 @@ fn check_upload(
     new_objects: &mut usize,
 ) -> Result<(), String> {
     if object.size > OBJECT_MAX {
-        return Err(format!("an object has at most {OBJECT_MAX} bytes"));
+        return Err(format!("an object can have at most {OBJECT_MAX} bytes"));
     }
     let RepositoryPlace::Ledger(view) = &admitted.place else {
         return Ok(());
@@ -281,7 +281,7 @@ async fn presence(
 
 fn hosted_failure(error: &HostedError) -> Response {
     let text = chain(error).to_string();
-    warn!(error = %text, "An object of Git LFS could not be transferred.");
+    warn!(error = %text, "Failed to transfer a Git LFS object.");
     lfs_response(host::status_of(error), text)
 }
 
@@ -358,7 +358,7 @@ async fn upload(
         Err(UploadRejection::Hosted(error)) => hosted_failure(&error),
         Err(UploadRejection::Content(why)) => lfs_response(StatusCode::UNPROCESSABLE_ENTITY, why),
         Err(UploadRejection::Disk(error)) => {
-            warn!(%error, "An object of Git LFS could not be stored.");
+            warn!(%error, "Failed to store a Git LFS object.");
             let status = match error.kind() {
                 io::ErrorKind::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
                 _ => StatusCode::INTERNAL_SERVER_ERROR,
@@ -420,7 +420,8 @@ async fn store_as_artifact(
 
 async fn store(host: &GitHost, place: &Path, oid: &str, body: Body) -> Result<(), UploadRejection> {
     let target = object_path(place, oid);
-    let target = target.ok_or_else(|| UploadRejection::Content(format!("{oid} is no SHA-256")))?;
+    let target =
+        target.ok_or_else(|| UploadRejection::Content(format!("{oid} is not a SHA-256")))?;
     let folder = target.parent().unwrap_or(place).to_owned();
     let parts = place.join("lfs/incoming");
     tokio::fs::create_dir_all(&parts).await?;
@@ -449,10 +450,10 @@ async fn receive(
     let mut pieces = body.into_data_stream();
     while let Some(piece) = pieces.next().await {
         let piece =
-            piece.map_err(|err| UploadRejection::Content(format!("it broke off: {err}")))?;
+            piece.map_err(|err| UploadRejection::Content(format!("it was interrupted: {err}")))?;
         size += piece.len() as u64;
         if size > OBJECT_MAX {
-            let why = format!("an object has at most {OBJECT_MAX} bytes");
+            let why = format!("an object can have at most {OBJECT_MAX} bytes");
             return Err(UploadRejection::Content(why));
         }
         require_room(piece.len() as u64)?;

@@ -41,7 +41,7 @@ pub(crate) async fn send<Taken: Future<Output = bool>>(
     take: impl Fn(Bytes) -> Taken,
 ) -> Result<(), Status> {
     if oast_model::names::scoped::check_scoped(repository).is_err() {
-        let why = format!("{repository:?} names no repository");
+        let why = format!("{repository:?} is not a repository");
         return Err(Status::failed_precondition(why));
     }
     let (farm, folder) = (repositories.farm(), repositories.folder());
@@ -105,7 +105,7 @@ async fn commit<Taken: Future<Output = bool>>(
     };
     let is_id = |text: &str| text.len() >= 40 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if !is_id(commit) {
-        let said = format!("{commit:?} names no commit");
+        let said = format!("{commit:?} is not a commit");
         return Err(failed("pack-objects", said));
     }
     let in_place = || {

@@ -35,7 +35,7 @@ pub enum GitError {
     #[error("start git: is it installed on the members?")]
     Start(#[source] std::io::Error),
     /// Git timed out.
-    #[error("git {0} did not end in time")]
+    #[error("git {0} did not finish in time")]
     Slow(String),
     /// Git exited with an error.
     #[error("git {verb}: {said}")]

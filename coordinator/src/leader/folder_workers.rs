@@ -43,6 +43,8 @@ fn why_it_may_write(store_use: Option<StoreUse>) -> Option<&'static str> {
         Some(StoreUse::Unspecified) => {
             Some("its version does not say whether it uses the folder; upgrade or stop it")
         }
-        None => Some("it holds a lease but is not connected; it returns, or the lease expires"),
+        None => Some(
+            "it holds a lease but is not connected; wait until it reconnects or the lease expires",
+        ),
     }
 }

@@ -224,7 +224,7 @@ impl SessionReports {
                     if matches!(rejected, CommandRejection::StaleToken { .. }) {
                         self.meters.count_stale_report();
                     }
-                    warn!(worker_id = %worker, lease_token = %Seq::from_u64(token), %rejected, "Report refused.");
+                    warn!(worker_id = %worker, lease_token = %Seq::from_u64(token), %rejected, "Report rejected.");
                     Some(WriteError::Rejected(rejected).to_string())
                 }
             };

@@ -148,7 +148,7 @@ impl Workers for WorkerService {
         let heard = asked.heard.iter().map(|heard| LimitFeedback::unpack(heard));
         let heard: Vec<LimitFeedback> = heard.collect::<Result<_, _>>().map_err(unreadable)?;
         let term = self.leader.farm.leading();
-        let term = term.ok_or_else(|| Status::unavailable("this member does not lead"))?;
+        let term = term.ok_or_else(|| Status::unavailable("this member is not the leader"))?;
         let now = self.leader.clock.monotonic();
         let rank = match (asked.first, asked.called) {
             (true, _) => CallerRank::First,
@@ -193,7 +193,7 @@ impl Workers for WorkerService {
         let shown = peer_auth::worker(&self.leader.farm, &request)?;
         let asked = request.into_inner();
         let key = asked.key.parse();
-        let key = key.map_err(|_| Status::invalid_argument("the key is no digest"))?;
+        let key = key.map_err(|_| Status::invalid_argument("the key is not a digest"))?;
         let step = u16::try_from(asked.step);
         let step = step.map_err(|_| Status::invalid_argument("there is no such step"))?;
         let view = self.leader.farm.read().await;
@@ -243,7 +243,7 @@ impl LeaderService {
             }))) => hello,
             Ok(Some(Err(status))) => return Err(status),
             Ok(None) => return Ok(()),
-            _ => return Err(Status::invalid_argument("a session begins with Hello")),
+            _ => return Err(Status::invalid_argument("a session must begin with Hello")),
         };
         let worker = WorkerName::new(hello.name.clone())
             .map_err(|err| Status::invalid_argument(err.to_string()))?;
@@ -251,7 +251,7 @@ impl LeaderService {
             && shown.name() != worker.as_str()
         {
             let message = format!(
-                "this connection shows the certificate of {}, and the worker calls itself `{worker}`: each has a certificate of its own",
+                "this connection presents the certificate of {}, but the worker's name is `{worker}`: each worker needs its own certificate",
                 shown.short()
             );
             return Err(Status::permission_denied(message));
@@ -340,7 +340,7 @@ impl LeaderService {
         self.perform(reconciler.take_actions());
         admitted.ok_or_else(|| {
             Status::unavailable(
-                "the leader changed, or is ending a lease of this worker: come back",
+                "the leader changed, or is ending a lease of this worker: reconnect",
             )
         })
     }
@@ -384,7 +384,9 @@ impl LeaderService {
                 ));
             }
             match message {
-                From::Hello(_) => return Err(Status::invalid_argument("Hello comes once")),
+                From::Hello(_) => {
+                    return Err(Status::invalid_argument("Hello must be sent only once"));
+                }
                 From::Heartbeat(beat) => {
                     self.store_uses().insert(id, beat.store_use());
                     let cached = beat
@@ -418,7 +420,7 @@ impl LeaderService {
                         self.farm.check_cluster_version(said.since())
                     {
                         let reason = format!(
-                            "its pipeline needs cluster version {needed}, the farm is at {present}: upgrade every member, or take the new keys out"
+                            "its pipeline needs cluster version {needed}, but the farm is at {present}: upgrade every member, or remove the new keys"
                         );
                         let details = Vec::new();
                         said.replace_outcome(AttemptOutcome::Failed {
@@ -515,7 +517,7 @@ async fn send_message(to: &SessionOutbox, message: To) -> Result<(), Status> {
         message: Some(message),
     }))
     .await
-    .map_err(|_| Status::cancelled("the worker left"))
+    .map_err(|_| Status::cancelled("the worker disconnected"))
 }
 
 fn millis(duration: Duration) -> u32 {

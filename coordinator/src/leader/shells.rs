@@ -171,14 +171,14 @@ impl LeaderService {
             message: Some(FromMessage::Id(id)),
         }))) = first
         else {
-            return Err(Status::invalid_argument("a shell begins with its id"));
+            return Err(Status::invalid_argument("a shell must begin with its id"));
         };
         let waiting = self.shells.waiting().by_id.remove(&id);
         let (worker, waits) =
             waiting.ok_or_else(|| Status::not_found("no client is waiting for this shell"))?;
         if shown.is_some_and(|shown| shown.name() != worker) {
             return Err(Status::permission_denied(
-                "this shell was asked of another worker",
+                "this shell was requested from another worker",
             ));
         }
         let (to, hears) = mpsc::channel(QUEUE);

@@ -43,7 +43,7 @@ impl LeaderService {
         let view = self.farm.read().await;
         let view = view.map_err(|err| Status::unavailable(err.to_string()))?;
         if self.farm.leading().is_none() {
-            return Err(Status::unavailable("this member does not lead"));
+            return Err(Status::unavailable("this member is not the leader"));
         }
         if !view.has(Feature::InstanceAccess) {
             return Err(Status::failed_precondition(

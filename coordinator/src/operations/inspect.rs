@@ -141,13 +141,11 @@ pub(crate) fn read(path: &Path) -> Result<(BackupContents, LedgerMachine), Inspe
     let ledger = machine.view();
     let farm = ledger.farm();
     if ledger.digest() != header.digest {
-        return Err(wrong(
-            "its records do not have the digest that it names".to_owned(),
-        ));
+        return Err(wrong("its records do not match its digest".to_owned()));
     }
     if farm.name != header.farm || farm.seq.as_u64() != header.seq {
         return Err(wrong(
-            "its description is not that of its records".to_owned(),
+            "its description does not match its records".to_owned(),
         ));
     }
     let mut history = HistoryTail::default();
@@ -160,7 +158,9 @@ pub(crate) fn read(path: &Path) -> Result<(BackupContents, LedgerMachine), Inspe
         history = history.then(&record);
     }
     if history != header.history {
-        return Err(wrong("its history is not the one that it names".to_owned()));
+        return Err(wrong(
+            "its history does not match its description".to_owned(),
+        ));
     }
     let contents = BackupContents {
         header,

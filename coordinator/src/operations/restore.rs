@@ -82,7 +82,7 @@ pub enum RestoreError {
     File(InspectError),
     /// The directory is in use.
     #[error(
-        "restore into {}: it is not empty; name a new directory, or move this one away and keep it until the farm is well",
+        "restore into {}: it is not empty; name a new directory, or move this one away and keep it until the farm is healthy",
         directory.display()
     )]
     NotEmpty {
@@ -106,16 +106,16 @@ pub enum RestoreError {
         problem: String,
     },
     /// A file system error.
-    #[error("make the data directory")]
+    #[error("create the data directory")]
     Disk(#[source] FileIoError),
     /// A Raft log error.
-    #[error("make the log")]
+    #[error("create the log")]
     Log(#[source] RaftLogError),
     /// A state store error.
-    #[error("make the state")]
+    #[error("create the state")]
     State(#[source] StateError),
     /// A snapshot file error.
-    #[error("make the member's snapshot file")]
+    #[error("create the member's snapshot file")]
     Snapshot(#[source] SnapshotError),
     /// An identity file error.
     #[error(transparent)]
@@ -234,9 +234,9 @@ fn cluster(
         return Ok(new_cluster(&contents.header, clock));
     };
     let problem = if cluster.farm != *farm {
-        format!("the file is of farm {farm}")
+        format!("the file belongs to farm {farm}")
     } else if cluster.epoch <= kept.epoch() {
-        format!("the file is of epoch {} already", kept.epoch())
+        format!("the file is already at epoch {}", kept.epoch())
     } else if Seq::epoch_start(cluster.epoch).is_none() {
         "its epoch is out of range".to_owned()
     } else {

@@ -62,7 +62,7 @@ impl SpaceMonitor {
             tracing::warn!(
                 free,
                 reserve,
-                "The disk is full; the reserve is given back."
+                "The disk is full; releasing the reserved space."
             );
             disk::remove(&watch.file())?;
         }
@@ -82,7 +82,7 @@ impl SpaceMonitor {
     /// Bytes available to this process.
     fn free(&self) -> Result<u64, FileIoError> {
         let found = statvfs(&self.directory)
-            .map_err(|errno| disk::at("look for room in", &self.directory)(errno.into()))?;
+            .map_err(|errno| disk::at("check the free space in", &self.directory)(errno.into()))?;
         Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
 
@@ -101,7 +101,7 @@ impl SpaceMonitor {
             // space.
             let _ = fs::remove_file(&path);
         }
-        made.map_err(disk::at("set room aside in", &path))
+        made.map_err(disk::at("reserve space in", &path))
     }
 
     /// Checks the free space until shutdown.
@@ -158,10 +158,10 @@ impl SpaceMonitor {
         match space {
             SpaceLevel::Room => part.ready(),
             SpaceLevel::Low => part.not_ready(format!(
-                "{free} bytes are free, the reserve is {reserve}: reads only, until there is room"
+                "{free} bytes are free, and the reserve is {reserve}: read-only until space is freed"
             )),
             SpaceLevel::Full => part.not_ready(format!(
-                "{free} bytes are free, the reserve is {reserve}: reads of what is here only, until there is room"
+                "{free} bytes are free, and the reserve is {reserve}: only local reads until space is freed"
             )),
         }
         match (before == space, space) {

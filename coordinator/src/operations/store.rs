@@ -410,7 +410,7 @@ async fn hand_over(farm: LedgerClient) {
         // Raft refuses learners, silent members and members with a wrong clock.
         let transfer = MembershipChange::Transfer(Some(heir));
         if is_fit && farm.handle().change("", transfer).await.is_ok() {
-            warn!(heir, "Leadership is handed over because of the store.");
+            warn!(heir, "The store is unusable; transferring leadership.");
             return;
         }
     }

@@ -57,8 +57,10 @@ pub async fn run(farm: LedgerClient, supported: u32, stop: CancellationToken) {
             let to = reachable(&members(&farm)).min(supported);
             if to > version {
                 match farm.write_as_leader(Command::RaiseVersion { to }).await {
-                    Ok(_) => tracing::info!(version = to, "The cluster version rises."),
-                    Err(error) => tracing::debug!(%error, "The cluster version did not rise yet."),
+                    Ok(_) => tracing::info!(version = to, "Raising the cluster version."),
+                    Err(error) => {
+                        tracing::debug!(%error, "The cluster version has not been raised yet.")
+                    }
                 }
             }
         }
@@ -75,7 +77,7 @@ pub async fn run(farm: LedgerClient, supported: u32, stop: CancellationToken) {
 /// The error message of a member whose binary is too old for the farm.
 pub fn outgrown(version: u32, supported: u32) -> String {
     format!(
-        "the farm has cluster version {version}, this member supports up to {supported}: start it with a newer binary"
+        "the farm has cluster version {version}, but this member supports up to {supported}: start it with a newer binary"
     )
 }
 

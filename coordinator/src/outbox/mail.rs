@@ -110,7 +110,7 @@ impl Mailer {
         let hello = format!("EHLO {}", domain_of(&self.config.from));
         let mut offers = session.ask(&hello).await?.require(250, "the greeting")?;
         if self.config.security == MailSecurity::Starttls {
-            let what = "STARTTLS, which `notifications.mail.security` asks for,";
+            let what = "STARTTLS, which `notifications.mail.security` requires,";
             session.ask("STARTTLS").await?.require(220, what)?;
             // This drops buffered bytes, which arrived without protection.
             let secured = self.dialer.start_tls(session.0.into_inner(), &server.host);
@@ -214,7 +214,7 @@ impl SmtpReply {
 }
 
 fn broken(cause: impl std::fmt::Display) -> AttemptFailure {
-    let message = format!("the connection to the mail server broke: {cause}");
+    let message = format!("the connection to the mail server was lost: {cause}");
     (DeliveryFailure::Unavailable, message)
 }
 

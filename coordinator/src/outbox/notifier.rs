@@ -95,7 +95,7 @@ impl Notifier {
             NotificationMedium::Webhook => payloads::webhook(outgoing, &link),
             NotificationMedium::Email => {
                 let mailer = self.mailer.as_ref().ok_or_else(|| {
-                    misconfigured("the farm has no mail server: an operator sets `[notifications.mail]` on every member")
+                    misconfigured("the farm has no mail server: an operator must set `[notifications.mail]` on every member")
                 })?;
                 return mailer.send(address.expose(), outgoing, &link).await;
             }
@@ -153,7 +153,7 @@ async fn check(
     if status.is_success() {
         return Ok(());
     }
-    let mut message = format!("the receiver answered {status}");
+    let mut message = format!("the receiver responded with {status}");
     if medium == NotificationMedium::Slack
         && let Ok(body) = response.bytes(CODE_BYTES_MAX).await
         && body.contains(&b'_')

@@ -50,7 +50,7 @@ pub struct ArtifactCollector {
 /// Why a collection was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CollectError {
-    #[error("forget layers of the cache: {0}")]
+    #[error("evict layers from the cache: {0}")]
     Forget(String),
     #[error(transparent)]
     Store(#[from] StoreError),

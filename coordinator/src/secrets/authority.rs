@@ -61,7 +61,7 @@ impl SecretStore {
             Ok(seed) => seed,
             Err(_) if replace_lost => {
                 warn!(
-                    "The instance authority is lost and is replaced. Run `oast fleet restart` for each fleet with `app`."
+                    "The instance authority was lost and is being replaced. Run `oast fleet restart` for each fleet with `app`."
                 );
                 Secret::new(random::bytes())
             }

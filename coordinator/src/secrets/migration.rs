@@ -128,7 +128,7 @@ impl SecretStore {
                     readable: envelopes.len(),
                     matching: matching.count(),
                 };
-                let why = "has another key than the one that made the farm's signatures";
+                let why = "has a different key from the one that made the farm's signatures";
                 (!count.proves_key(missing.is_none())).then(|| why.to_owned())
             }
         };

@@ -51,7 +51,7 @@ pub enum SealError {
     )]
     Key,
     /// The ciphertext was changed, or belongs to another secret.
-    #[error("it was changed since it was written")]
+    #[error("it was modified after it was written")]
     Changed,
 }
 

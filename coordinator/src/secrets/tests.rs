@@ -114,7 +114,7 @@ async fn an_empty_or_foreign_directory_is_never_imported_and_gets_no_key() {
         fs::write(path.join("payments").join(name), "foreign").unwrap();
     }
     let refused = import(&other).await.unwrap_err();
-    assert!(refused.contains("another key"), "{refused}");
+    assert!(refused.contains("a different key"), "{refused}");
     assert!(value(&other, "plain").is_err() && other.signing_key().is_err());
     assert!(member.farm.view().secret_values().is_empty());
     import(&member.secrets).await.unwrap();

@@ -80,7 +80,7 @@ impl VaultEntry {
             return Err(format!("it is not valid before {start}"));
         }
         let name = SecretName::new(self.name_in_farm().to_lowercase());
-        name.map_err(|why| format!("its name cannot be used ({why}): store it under another"))
+        name.map_err(|why| format!("its name cannot be used ({why}): store it under another name"))
     }
 }
 

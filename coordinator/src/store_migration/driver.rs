@@ -35,7 +35,7 @@ impl MigrationDriver {
                     let problem = chain(&error).to_string();
                     warn!(
                         problem,
-                        "The store's migration failed a step; will try again."
+                        "A step of the store's migration failed; will retry."
                     );
                     self.progress.lock().problem = problem;
                     farm.clock().sleep(RETRY).await;

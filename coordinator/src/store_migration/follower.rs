@@ -111,7 +111,7 @@ impl MigrationFollower {
             member,
         };
         self.propose(confirmation).await?;
-        info!(phase = phase.name(), url = %migration.url, "This member follows the store's migration.");
+        info!(phase = phase.name(), url = %migration.url, "This member is following the store's migration.");
         Ok(())
     }
 

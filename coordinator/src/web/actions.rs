@@ -105,7 +105,7 @@ impl PageAction {
                 "Runs this commit from a fork on the farm's workers, without secrets. Read its changes first."
             }
             PageAction::RetryRun => {
-                "Starts a new run of the same source. Finished steps are not done again."
+                "Starts a new run of the same source. Finished steps are not repeated."
             }
             PageAction::AbortRollout => "Rolls the fleet back to the previous version.",
             PageAction::Pause => "No new batch starts until the rollout is resumed.",
@@ -120,8 +120,8 @@ impl PageAction {
             PageAction::Restart => {
                 "Replaces every instance with a new one of the same version, within the budget. Their disks are erased."
             }
-            PageAction::Freeze => "No new batch begins on this fleet. Rollbacks are never stopped.",
-            PageAction::Thaw => "New batches may begin again.",
+            PageAction::Freeze => "No new batch starts on this fleet. Rollbacks are never stopped.",
+            PageAction::Thaw => "New batches can start again.",
         }
     }
 
@@ -273,7 +273,7 @@ pub(super) async fn act(
     body: String,
 ) -> Response {
     let Some(act) = ACTS.into_iter().find(|act| act.name() == what) else {
-        return (StatusCode::NOT_FOUND, "no such act\n").into_response();
+        return (StatusCode::NOT_FOUND, "no such action\n").into_response();
     };
     let is_foreign = session::is_foreign(&uri, &headers);
     match perform_action(&api, &visitor, act, is_foreign, &body).await {
@@ -393,7 +393,7 @@ async fn perform_action(
         PageAction::PromoteVersion if sent.version.is_empty() => {
             return Err(Status::new(
                 Code::InvalidArgument,
-                "this form names no version",
+                "this form has no version",
             ));
         }
         PageAction::RollBack | PageAction::PromoteVersion => {

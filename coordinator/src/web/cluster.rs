@@ -67,11 +67,11 @@ fn members(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) 
     html! {
         h1 { "Cluster" }
         @if own.leader == 0 {
-            p.problem role="alert" { "✖ No member leads: nothing new is decided until most members are back. "
+            p.problem role="alert" { "✖ There is no leader: nothing can change until a majority of the members is back. "
                 "Running work continues." }
         } @else {
-            p.quiet { "Member " (own.leader) " leads in term " (own.term) ". " (answer) " of " (voters)
-                " voters answer; " (voters / 2 + 1) " are needed." }
+            p.quiet { "Member " (own.leader) " is the leader in term " (own.term) ". " (answer) " of " (voters)
+                " voters respond; " (voters / 2 + 1) " are needed." }
         }
         @if own.changing { p.note { "A membership change is in progress." } }
         table.rows {
@@ -86,12 +86,12 @@ fn members(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) 
             dt { "Member" } dd { (own.member) ", " (own.role) }
             dt { "Log" } dd { "entries " (own.first) " to " (own.last) ", applied to " (own.applied) }
             dt { "Snapshot" } dd { @if own.snapshot == 0 { "none yet" } @else { "at entry " (own.snapshot) } }
-            @if own.history_missing > 0 { dt { "History" } dd { (own.history_missing) " records are still fetched" } }
+            @if own.history_missing > 0 { dt { "History" } dd { (own.history_missing) " records are still being fetched" } }
             dt { "State" } dd { "verified up to entry " (own.compared) }
             dt { "Farm version" } dd {
                 (version.version)
                 @if version.held { ", held by an administrator" }
-                @else if version.next > version.version { ", " (version.next) " as soon as every member can" }
+                @else if version.next > version.version { ", " (version.next) " as soon as every member supports it" }
             }
             dt { "Metrics" } dd { a href="/metrics" { "for Prometheus" } }
         }
@@ -108,7 +108,7 @@ fn member(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
         tr {
             td {
                 @if !peer.answers && !leads { span.state.bad { "✖ silent" } }
-                @else if peer.snapshot { span.state.busy { "● catches up" } }
+                @else if peer.snapshot { span.state.busy { "● catching up" } }
                 @else if leads { span.state.good { "★ leads" } }
                 @else { span.state.good { "✔ " (words::plain(&peer.role)) } }
             }
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn a_group_without_a_leader_says_what_that_means() {
         let text = members(&v1::RaftStatus::default(), &[], &v1::FarmVersion::default());
-        assert!(text.into_string().contains("nothing new is decided"));
+        assert!(text.into_string().contains("nothing can change"));
     }
 
     #[test]

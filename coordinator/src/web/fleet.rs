@@ -39,7 +39,7 @@ pub(super) async fn load_all(
     let body = html! {
         div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
         @if fleets.is_empty() {
-            p.empty { "No fleet yet. " code { "oast apply -f fleet.yaml" } " makes one." }
+            p.empty { "No fleets yet. " code { "oast apply -f fleet.yaml" } " creates one." }
         }
         div.cards { @for fleet in &fleets { (card(fleet)) } }
     };
@@ -143,7 +143,7 @@ fn facts(fleet: &v1::Fleet) -> Markup {
             }
             @if !fleet.outdated_secrets.is_empty() {
                 dt { "Outdated secrets" }
-                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "A restart rolls their new versions out." } }
+                dd { (fleet.outdated_secrets.join(", ")) " " span.quiet { "A restart rolls out their new versions." } }
             }
             @if !fleet.active_rollout.is_empty() {
                 dt { "Rollout" }
@@ -163,7 +163,7 @@ fn facts(fleet: &v1::Fleet) -> Markup {
             dt { "Team" } dd { (fleet.team) }
         }
         @if let Some(frozen) = &fleet.frozen {
-            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batch begins." }
+            p.note { "❄ Frozen by " (frozen.by) ": " (frozen.reason) ". No new batch starts." }
         }
         @if !fleet.requested.is_empty() { p.quiet { "Next: " (fleet.requested) } }
         @if !fleet.dropped.is_empty() { p.note { "Request dropped: " (words::message(&fleet.dropped)) } }

@@ -69,7 +69,7 @@ pub(super) async fn load_all(
 fn list(images: &[v1::Image], running: &RunningCounts) -> Markup {
     html! {
         h1 { "Images" }
-        @if images.is_empty() { p.empty { "No image yet. The first run that succeeds publishes one." } }
+        @if images.is_empty() { p.empty { "No images yet. The first successful run publishes one." } }
         @else { table.rows {
             thead { tr {
                 th { "Image" } th { "Newest" } th { "Base" } th { "Channels" } th { "Runs in" }
@@ -156,7 +156,7 @@ fn page(image: &v1::Image, images: &[v1::Image], fleets: &[v1::Fleet]) -> PageCo
         p.crumb { a href="/images" { "Images" } " / " (image.name) }
         h1 { (image.name) }
         p.facts { span { "team " (image.team) } (sharing::tag(image)) " " (channels(image)) }
-        ol.lineage aria-label="What it is made of, and what is made of it" {
+        ol.lineage aria-label="Base images and derived images" {
             @if let Some(parent) = parent { li { (base(parent)) } }
             li { strong { (image.name) } }
             @if !children.is_empty() {

@@ -61,7 +61,7 @@ pub(super) async fn load(
         last_lines(api, visitor, &fleet.name, name),
     );
     let log = match reading.await {
-        Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No line yet." } },
+        Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No lines yet." } },
         Ok(Ok(lines)) => diagnosis::lines(&lines),
         Ok(Err(status)) => html! { p.empty { (words::message(status.message())) } },
         Err(_) => html! { p.empty { "Its daemon does not respond." } },

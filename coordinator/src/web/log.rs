@@ -59,7 +59,7 @@ pub(super) async fn log(
 ) -> Response {
     let lines = asked.lines.is_some();
     let Some(after) = read_positions(&asked.after) else {
-        let wrong = Status::new(Code::InvalidArgument, "`after` is no position of a log");
+        let wrong = Status::new(Code::InvalidArgument, "`after` is not a log position");
         return failed(&api, &visitor, &wrong);
     };
     let stream = match tail(&api, &visitor, id, lines, after).await {
@@ -224,7 +224,7 @@ pub(super) fn part(id: &str, lines: &LogExcerpt) -> Markup {
         }
         div id="lines" tabindex="0" role="region" aria-label="Log" data-log={ (address(id)) "?lines" } {
             @match lines {
-                Ok((lines, _)) if lines.is_empty() => { p.empty { "No line yet." } }
+                Ok((lines, _)) if lines.is_empty() => { p.empty { "No lines yet." } }
                 Ok((lines, more)) => {
                     @for line in lines { (self::line(line)) }
                     @if *more { p.empty { "The log continues: view it as text." } }

@@ -171,7 +171,7 @@ pub(super) fn frame(
                     data-live[!page.way.is_empty()] {
                     @for part in &page.parts { (maud::PreEscaped(&part.html)) }
                 }
-                p id="offline" role="status" hidden { "This member does not answer. Trying again …" }
+                p id="offline" role="status" hidden { "This member is not responding. Retrying …" }
                 dialog id="panel" aria-label="Instance" {
                     form.acts method="dialog" { a href="/fleets" { "Open as a page" } button { "Close" } }
                     div {}
@@ -244,7 +244,7 @@ pub(super) fn failed(api: &ApiService, visitor: &PageVisitor, status: &Status) -
     let (code, title) = match status.code() {
         Code::NotFound | Code::InvalidArgument => (StatusCode::NOT_FOUND, "Page not found"),
         Code::Unavailable | Code::DeadlineExceeded => {
-            (StatusCode::SERVICE_UNAVAILABLE, "No answer from the farm")
+            (StatusCode::SERVICE_UNAVAILABLE, "No response from the farm")
         }
         Code::PermissionDenied => (StatusCode::FORBIDDEN, "Not allowed"),
         Code::FailedPrecondition | Code::Aborted | Code::AlreadyExists => {

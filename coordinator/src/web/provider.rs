@@ -142,7 +142,7 @@ pub(super) async fn handle_callback(
 ) -> Response {
     let again = |why: &str| session::sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some(why));
     let Ok(said) = session::read::<CallbackQuery>(&query.unwrap_or_default()) else {
-        return again("the provider's answer cannot be read");
+        return again("the provider's response cannot be read");
     };
     let refusal = format!("{} {}", said.error, said.error_description);
     if let Some(target) = LoopbackTarget::of_oauth_state(&said.state) {
@@ -152,10 +152,10 @@ pub(super) async fn handle_callback(
         return ([(CACHE_CONTROL, "no-store")], Html(page.into_string())).into_response();
     }
     let Some(away) = pending_sign_in(&api, &headers).filter(|away| away.state == said.state) else {
-        return again("this sign-in was begun elsewhere or took too long: begin again");
+        return again("this sign-in was started elsewhere or took too long: start again");
     };
     if said.code.is_empty() {
-        let why = format!("the provider did not let you in: {}", refusal.trim());
+        let why = format!("the provider rejected your sign-in: {}", refusal.trim());
         return session::sign_in_page(&api, StatusCode::UNAUTHORIZED, &away.to, Some(&why));
     }
     let to = away.to.clone();

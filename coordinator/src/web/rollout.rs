@@ -65,7 +65,7 @@ pub(super) async fn load_all(
     let next = &found.next_page_token;
     let list = html! {
         @if found.rollouts.is_empty() {
-            p.empty { "No such rollout. A published image begins one on the fleets that follow its channel." }
+            p.empty { "No matching rollouts. Publishing an image starts one on each fleet that follows its channel." }
         } @else { (table(&found.rollouts)) }
         @if !next.is_empty() {
             p.pages { a rel="next" href={
@@ -241,7 +241,7 @@ fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -
             (wait(waiting))
         }
         @if !rollout.skipped.is_empty() {
-            p.quiet { "Protected and left as they were: " (rollout.skipped.join(", ")) }
+            p.quiet { "Protected and left unchanged: " (rollout.skipped.join(", ")) }
         }
         @if !rollout.said.is_empty() {
             ul.said { @for said in &rollout.said { @if let Some(signed) = &said.signed { li {
@@ -250,7 +250,7 @@ fn about(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -
             } } } }
         }
         @if !rollout.debt.is_empty() {
-            p.problem { "Left to do: " (rollout.debt.join(", ")) }
+            p.problem { "Remaining: " (rollout.debt.join(", ")) }
         }
     }
 }
@@ -269,7 +269,7 @@ fn wait(waiting: &v1::Waiting) -> Markup {
 fn batches(rollout: &v1::Rollout) -> Markup {
     html! {
         h2 { "Batches" }
-        @if rollout.batches.is_empty() { p.empty { "None has begun." } }
+        @if rollout.batches.is_empty() { p.empty { "None has started." } }
         ol.batches { @for (place, batch) in rollout.batches.iter().enumerate() {
             li.(words::mark(&batch.phase).1) { (self::batch(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
         } }

@@ -80,7 +80,7 @@ fn about(run: &v1::Run, acts: &Markup) -> Markup {
             (words::moment(run.started_at_ms))
             (words::lasted(run.started_at_ms, run.ended_at_ms))
             @if !run.retry_of.is_empty() {
-                span { "takes up " a href={ "/runs/" (run.retry_of) } { (run.retry_of) } }
+                span { "retry of " a href={ "/runs/" (run.retry_of) } { (run.retry_of) } }
             }
         }
         @if let Some(pull) = &run.pull_request { (pull_request(pull)) }
@@ -128,7 +128,7 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
         });
     }
     if run.pull_request.iter().any(|pull| pull.awaits_permission) {
-        said.push("waits for a team member's permission".to_owned());
+        said.push("waiting for a team member's permission".to_owned());
     }
     if run.phase == "rolling_out" {
         said.push(match run.waiting.as_str() {

@@ -77,7 +77,7 @@ fn page(asked: &RunQuery, found: &v1::ListRunsResponse) -> PageContent {
     let list = html! {
         @for warning in &found.warnings { p.empty { "Warning: " (warning) "." } }
         @if found.runs.is_empty() {
-            p.empty { "No such run. Push to a repository, or type " code { "oast run" } "." }
+            p.empty { "No matching runs. Push to a repository, or run " code { "oast run" } "." }
         } @else { (table(&found.runs)) }
         @if !found.next_page_token.is_empty() {
             p.pages { a rel="next" href=(next(asked, &found.next_page_token)) { "Older runs →" } }

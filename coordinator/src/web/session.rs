@@ -110,7 +110,12 @@ pub(super) fn sealed(api: &ApiService, headers: &HeaderMap, name: &str) -> Optio
 
 /// Parses a form's fields, which are encoded like a query string.
 pub(super) fn read<T: DeserializeOwned>(body: &str) -> Result<T, Status> {
-    let wrong = |_| Status::new(Code::InvalidArgument, "this form is not one of ours");
+    let wrong = |_| {
+        Status::new(
+            Code::InvalidArgument,
+            "this form was not issued by this farm",
+        )
+    };
     let uri: Uri = format!("/?{body}").parse().map_err(|_| wrong(()))?;
     let fields = Query::try_from_uri(&uri).map_err(|_| wrong(()))?;
     Ok(fields.0)
@@ -178,7 +183,7 @@ pub(super) fn sign_in_page(
                 a.main href={ "/sign-in/provider?to=" (to) } { "Sign in with " (provider) }
                 p.quiet { "Or with an access token:" }
             } @else {
-                p.quiet { "With an access token, as the command line uses one." }
+                p.quiet { "Use the same access token as on the command line." }
             }
             @if let Some(wrong) = wrong { p.problem role="alert" { "✖ " (wrong) } }
             label for="token" { "Token" }
@@ -186,7 +191,7 @@ pub(super) fn sign_in_page(
                 required autofocus spellcheck="false" placeholder="oast_…";
             input type="hidden" name="to" value=(to);
             button.main[provider.is_none()] { "Sign in" }
-            p.quiet { "No token? An administrator makes one: " code { "oast operator token create NAME --role operator" } }
+            p.quiet { "No token? An administrator can create one: " code { "oast operator token create NAME --role operator" } }
         }
         script type="module" src="/assets/sign-in.js" {}
     };
@@ -203,7 +208,7 @@ pub(super) async fn sign_in(
         return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
     }
     let Ok(shown) = read::<SignInForm>(&body) else {
-        return sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some("type a token"));
+        return sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some("enter a token"));
     };
     let token = shown.token.expose().trim();
     if let Err(status) = api.identify(token).await {

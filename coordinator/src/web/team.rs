@@ -24,7 +24,7 @@ pub(super) async fn load_all(
     let list = html! {
         h1 { "Teams" }
         @if teams.is_empty() {
-            p.quiet { "There is no team. " code { "oast apply -f FILE" } " creates one." }
+            p.quiet { "There are no teams. " code { "oast apply -f FILE" } " creates one." }
         } @else {
             table.rows {
                 thead { tr { th { "Team" } th { "Former names" } th { "Revision" } } }

@@ -297,7 +297,7 @@ async fn a_live_page_sends_what_changed_and_nothing_else() {
     let mut next = async || live.next().await;
     let first = next().await;
     assert!(
-        first.0 == "runs" && first.1.contains("No such run"),
+        first.0 == "runs" && first.1.contains("No matching runs"),
         "{first:?}"
     );
     assert_eq!(next().await.0, "member");

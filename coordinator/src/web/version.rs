@@ -117,7 +117,7 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
             dt { "Channels" } dd { @if version.channels.is_empty() { "none" } @for channel in &version.channels { span.tag { (channel) } " " } }
             dt { "Base image" } dd { (image::base(&version.base)) }
             @if !version.parents.is_empty() {
-                dt { "Made from" } dd { @for parent in &version.parents { (words::version(parent)) " " } }
+                dt { "Built from" } dd { @for parent in &version.parents { (words::version(parent)) " " } }
             }
             dt { "Built by" } dd {
                 @if version.read_only { "team " (version.team) ", which shares it read-only" }
@@ -137,7 +137,7 @@ fn about(name: &str, number: u32, version: &v1::ImageVersion, running: &RunningC
                     @let there = match document { "provenance" | "key" => version.provenance, _ => version.bills };
                     @if there { li { a href={ "/images/" (name) "/" (number) "/" (file) } download { (about) } } }
                 }
-                @if !version.bills && !version.provenance { li { "none: it was baked before there were any" } }
+                @if !version.bills && !version.provenance { li { "none: it was baked before Oast recorded them" } }
             } }
         }
     }
@@ -192,7 +192,7 @@ fn difference(
         }
         p.quiet { (shared) " of " (version.layers.len()) " layers are the same. "
             a href=(words::compare_path(&other.version, &version.version)) { "Compare commits and files" } }
-        @if changed.is_empty() { p.empty { "The same packages in the same versions." } }
+        @if changed.is_empty() { p.empty { "No packages changed." } }
         @else { table.rows {
             thead { tr { th { "" } th { "Package" } th { "Before" } th { "Now" } } }
             tbody { @for (name, old, new) in &changed { tr {

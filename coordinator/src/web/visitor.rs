@@ -124,7 +124,7 @@ pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> 
         let own = ["/oast.worker.v1.", "/oast.peer.v1."];
         let status = match own.iter().any(|service| path.starts_with(service)) {
             true => status::error(Code::FailedPrecondition, "WRONG_PORT", WRONG_PORT),
-            false => Status::unimplemented(format!("this member does not know {path}")),
+            false => Status::unimplemented(format!("this member does not serve {path}")),
         };
         return status.into_http::<Body>().into_response();
     }

@@ -70,7 +70,7 @@ fn row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Markup {
             }
             th scope="row" {
                 a href=(row.href) data-place=(row.id) { (row.title) }
-                @if row.cached { " " span.tag title="the layer was there already" { "cached" } }
+                @if row.cached { " " span.tag title="the layer was cached" { "cached" } }
                 @if !row.note.is_empty() { p.reason { (words::message(&row.note)) } }
                 @if !row.error.is_empty() { p.reason.bad { code { (row.error) } } }
             }

@@ -242,7 +242,7 @@ pub(super) fn source(commit: &str, branch: &str, dirty: bool) -> Markup {
     html! {
         @if !branch.is_empty() { span.branch { (branch) } " " }
         @if !commit.is_empty() { code title=(commit) { (short(commit)) } }
-        @if dirty { " " span.tag title="with changes beyond the commit" { "dirty" } }
+        @if dirty { " " span.tag title="with uncommitted changes" { "dirty" } }
     }
 }
 

@@ -54,7 +54,7 @@ fn list(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
     html! {
         h1 { "Workers" }
         @if workers.is_empty() {
-            p.problem { "✖ No worker is connected: nothing is baked and nothing rolled out. "
+            p.problem { "✖ No worker is connected: nothing can be baked or rolled out. "
                 code { "oast worker --join TOKEN" } " connects one." }
         } @else {
             p.quiet { (words::count(workers.len(), "worker")) ", " (busy) " of " (slots) " slots busy" }
@@ -88,7 +88,7 @@ fn list(workers: &[v1::Worker], owners: &TaskOwners) -> Markup {
 
 fn state(worker: &v1::Worker) -> Markup {
     html! {
-        @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ silent for " (words::span(worker.silent_ms)) } }
+        @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ no heartbeat for " (words::span(worker.silent_ms)) } }
         @else if worker.tasks.is_empty() { span.state.quiet { "○ free" } }
         @else { span.state.busy { "● works" } }
     }

@@ -62,7 +62,12 @@ impl WebhookState {
                 api = HostApi::Gitea;
             }
         }
-        let slow = |_| webhook_reply(StatusCode::REQUEST_TIMEOUT, "the delivery came too slowly");
+        let slow = |_| {
+            webhook_reply(
+                StatusCode::REQUEST_TIMEOUT,
+                "the delivery arrived too slowly",
+            )
+        };
         let large = || webhook_reply(StatusCode::PAYLOAD_TOO_LARGE, "more than 25 MiB");
         let candidates = self.candidates(route, headers);
         if candidates.is_empty() {
@@ -72,7 +77,7 @@ impl WebhookState {
             read.map_err(slow)?.ok_or_else(large)?;
             return Err(refuse(&match route {
                 WebhookRoute::Repository(_, name) => {
-                    format!("there is no repository `{name}`: make it with `oast apply -f`")
+                    format!("there is no repository `{name}`: create it with `oast apply -f`")
                 }
                 WebhookRoute::App => "no repository has this GitHub App in `host.app`".to_owned(),
             }));
@@ -198,7 +203,7 @@ async fn discard(body: Body) -> Option<()> {
 /// The response hides which repositories exist from unauthenticated callers. The reason is only
 /// logged.
 fn refuse(why: &str) -> WebhookReply {
-    tracing::info!(why, "A webhook was refused.");
-    let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; the member's log says more";
+    tracing::info!(why, "A webhook was rejected.");
+    let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; the member's log has the details";
     webhook_reply(StatusCode::UNAUTHORIZED, why)
 }

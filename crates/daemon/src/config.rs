@@ -321,7 +321,7 @@ fn unquoted(line: &str) -> Option<String> {
             format!("{:?}", value.trim_matches(is_quote))
         }
     };
-    Some(format!("`{value}` is no value in TOML: write {meant}"))
+    Some(format!("`{value}` is not a TOML value: write {meant}"))
 }
 
 #[cfg(test)]

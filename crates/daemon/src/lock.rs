@@ -40,7 +40,7 @@ pub enum LockError {
     },
     /// Creating, opening or writing failed.
     #[error(
-        "cannot {what} {}; see that it can be written and that the disk is whole and not full",
+        "cannot {what} {}; check that it is writable, and that the disk is neither damaged nor full",
         path.display()
     )]
     Io {

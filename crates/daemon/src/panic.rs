@@ -62,7 +62,7 @@ pub fn abort_on_panic() {
             std::process::exit(ProcessExit::Halted.code());
         }
         abort_after_grace();
-        error!(%place, %message, thread, "A broken invariant; aborting.");
+        error!(%place, %message, thread, "An invariant was violated; aborting.");
         std::process::abort();
     }));
 }

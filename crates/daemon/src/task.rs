@@ -119,7 +119,7 @@ pub struct TaskFailure {
 
 /// Tasks were still running when the shutdown deadline passed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("still running {after:?} after shutdown was asked for: {}", tasks.join(", "))]
+#[error("still running {after:?} after shutdown was requested: {}", tasks.join(", "))]
 pub struct StuckTasks {
     /// Names of the tasks that did not end.
     pub tasks: Vec<&'static str>,
@@ -489,7 +489,7 @@ impl TaskRegistry {
     }
 
     fn fail(&self, failure: TaskFailure) {
-        error!(task = failure.task, reason = %failure.reason, "A task the process cannot do without has ended; shutting down.");
+        error!(task = failure.task, reason = %failure.reason, "A critical task has ended; shutting down.");
         let mut state = self.state();
         let first = state.failure.is_none();
         state.failure.get_or_insert(failure);
@@ -525,7 +525,7 @@ impl RegistryEntry {
             };
             match self.kind.on_error {
                 OnError::EndProcess => self.tasks.fail(failure),
-                OnError::Log => warn!(task = self.name, how, reason, "A task ended badly."),
+                OnError::Log => warn!(task = self.name, how, reason, "A task failed."),
             }
         }
         // Deregister before notifying, so that `live` agrees with the handle.

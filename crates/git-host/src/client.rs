@@ -271,7 +271,7 @@ impl GitHostClient {
     }
 
     fn rate_limit_error(&self, delay: Duration) -> GitHostError {
-        let message = format!("{}'s rate limit is reached", self.project.api.title());
+        let message = format!("{}'s rate limit has been reached", self.project.api.title());
         GitHostError::new(HostFailure::Retry { after: Some(delay) }, message)
     }
 

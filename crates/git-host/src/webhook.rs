@@ -113,7 +113,7 @@ pub fn read_webhook(
     if name == "push" {
         let push = parsed.map_err(|error| error.to_string());
         let push = push.and_then(|event| read_push(&event));
-        return push.map_err(|why| format!("this is no push event: {why}"));
+        return push.map_err(|why| format!("this is not a push event: {why}"));
     }
     // Bitbucket cuts large bodies, and the event is still a reason to look.
     let event = parsed.unwrap_or_default();
@@ -132,14 +132,14 @@ pub fn read_webhook(
 }
 
 fn read_push(event: &Value) -> Result<WebhookMeaning, String> {
-    let reference = event["ref"].as_str().ok_or("`ref` is no text")?;
-    let after = event["after"].as_str().ok_or("`after` is no text")?;
+    let reference = event["ref"].as_str().ok_or("`ref` is not a string")?;
+    let after = event["after"].as_str().ok_or("`after` is not a string")?;
     let Some(branch) = reference.strip_prefix(BRANCH_PREFIX) else {
         let branches = Vec::new();
         return Ok(WebhookMeaning::Change { branches });
     };
     if !is_commit_id(after) {
-        return Err("`after` is no commit id".to_owned());
+        return Err("`after` is not a commit id".to_owned());
     }
     // An id of zeros stands for a branch that does not exist.
     let exists = |id: &&str| is_commit_id(id) && id.bytes().any(|digit| digit != b'0');

@@ -30,12 +30,12 @@ pub(crate) fn issuer(token: &str) -> Result<String, IdentityError> {
     let refused = |why: &str| IdentityError::Refused(why.to_owned());
     let decoded = insecure_decode::<VerifiedClaims>(token);
     let VerifiedClaims(claims) = decoded
-        .map_err(|_| refused("this is no ID token: it has three parts with dots between"))?
+        .map_err(|_| refused("this is not an ID token: expected three parts separated by dots"))?
         .claims;
     let issuer = claims.get("iss").and_then(Value::as_str);
     issuer
         .map(str::to_owned)
-        .ok_or_else(|| refused("this token does not say who made it (claim `iss`)"))
+        .ok_or_else(|| refused("this token has no issuer (claim `iss`)"))
 }
 
 /// Whether the token names this audience. It is not verified, so use it only to select rules.
@@ -155,7 +155,7 @@ impl VerifiedClaims {
         };
         let claim = claims.iter().find(is_left_out)?;
         Some(format!(
-            "the provider left out the claim `{claim}` because there are too many (Entra ID: more than 200): use app roles, or let the token have only groups that are assigned to the application"
+            "the provider left out the claim `{claim}` because there are too many (Entra ID: more than 200): use app roles, or limit the token to groups that are assigned to the application"
         ))
     }
 
@@ -179,7 +179,7 @@ impl VerifiedClaims {
         });
         let said: Vec<String> = said.collect();
         format!(
-            "no rule under `[[workloads]]` of this farm lets this job in: {}",
+            "no rule under `[[workloads]]` of this farm admits this job: {}",
             said.join(", ")
         )
     }

@@ -117,7 +117,7 @@ pub fn validate(
     workloads: &[WorkloadConfig],
     problems: &mut ConfigProblems,
 ) {
-    let issuer = "must begin with https://, as the tokens name it";
+    let issuer = "must begin with https://, and match the issuer in the tokens";
     if let Some(people) = people {
         problems.require(is_trusted(&people.issuer), "sign_in.issuer", issuer);
         let id = !people.client_id.is_empty();
@@ -141,7 +141,7 @@ pub fn validate(
         problems.require(
             somewhere,
             &field("team"),
-            "must be there for the role admin: no job administers the whole farm",
+            "is required for the role admin: a job cannot administer the whole farm",
         );
         validate_lifetime(&field("life"), workload.life, problems);
     }

@@ -63,8 +63,8 @@ fn seconds(answer: &Value, name: &str, default: u64) -> Duration {
 fn refusal(answer: &Value) -> String {
     let error = text(answer, "error").unwrap_or_else(|| "an unknown error".to_owned());
     match text(answer, "error_description") {
-        Some(why) => format!("the sign-in provider says {error}: {why}"),
-        None => format!("the sign-in provider says {error}"),
+        Some(why) => format!("the sign-in provider returned {error}: {why}"),
+        None => format!("the sign-in provider returned {error}"),
     }
 }
 
@@ -131,7 +131,7 @@ impl SignIn {
         let of = provider.discovery_document()?;
         if of.device_authorization_endpoint.is_empty() {
             return Err(IdentityError::Refused(format!(
-                "{} has no sign-in with a code: use `oast login --browser` of version 0.2.0 or later",
+                "{} does not support sign-in with a code: use `oast login --browser` of version 0.2.0 or later",
                 people.issuer
             )));
         }
@@ -304,7 +304,7 @@ impl SignIn {
         };
         let claims = provider.verify(&token, &people.client_id, now)?;
         if nonce.is_some_and(|nonce| !claims.claim_equals("nonce", nonce)) {
-            let why = "this sign-in belongs to another browser: begin again";
+            let why = "this sign-in belongs to another browser: start again";
             return Err(IdentityError::Refused(why.to_owned()));
         }
         let place = provider.discovery_document()?.userinfo_endpoint;

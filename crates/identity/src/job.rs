@@ -119,14 +119,14 @@ pub fn token(
         .map_err(http_error)?;
     let status = response.status();
     if !status.is_success() {
-        return Err(failed(format!("it answered {}", response.describe())));
+        return Err(failed(format!("it responded with {}", response.describe())));
     }
     let body = response.into_bytes(ANSWER_MAX).map_err(http_error)?;
     let body = serde_json::from_slice::<Value>(&body).unwrap_or_default();
     let token = body.get(question.field).and_then(Value::as_str);
     match token {
         Some(token) => Ok(Some(Secret::new(token.to_owned()))),
-        None => Err(failed(format!("it answered {status} without a token"))),
+        None => Err(failed(format!("it responded with {status} and no token"))),
     }
 }
 

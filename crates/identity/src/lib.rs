@@ -64,7 +64,7 @@ pub struct AdmittedIdentity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The provider does not respond correctly. Existing tokens keep working.
-    #[error("the sign-in provider {issuer} does not answer: {why}")]
+    #[error("the sign-in provider {issuer} does not respond: {why}")]
     Unreachable {
         /// The provider's issuer URL.
         issuer: String,

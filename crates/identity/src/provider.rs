@@ -74,7 +74,7 @@ fn issuer_mismatch(place: &str, issuer: &str) -> String {
             "{place} serves many tenants, and a farm accepts one: set `issuer` to `{}` with the ID of your directory",
             issuer.replace(TENANT, "TENANT-ID")
         ),
-        false => format!("{place} is of `{issuer}`: write that as `issuer`"),
+        false => format!("{place} belongs to `{issuer}`: set `issuer` to that"),
     }
 }
 
@@ -120,7 +120,7 @@ impl OidcProvider {
             }
             known.description = Some(found);
         }
-        let missing = || self.unreachable("it does not describe itself");
+        let missing = || self.unreachable("it has no discovery document");
         known.description.as_ref().ok_or_else(missing)
     }
 
@@ -133,7 +133,7 @@ impl OidcProvider {
         now: Duration,
     ) -> Result<VerifiedClaims, IdentityError> {
         let refused = |why: String| IdentityError::Refused(why);
-        let header = decode_header(token).map_err(|_| refused("this is no ID token".into()))?;
+        let header = decode_header(token).map_err(|_| refused("this is not an ID token".into()))?;
         if !ALGORITHMS.contains(&header.alg) {
             return Err(refused(format!(
                 "tokens signed with {:?} are not accepted",
@@ -157,9 +157,7 @@ impl OidcProvider {
         }
         Err(refused(match problem {
             ErrorKind::ExpiredSignature => "this token has expired: get a new one".into(),
-            ErrorKind::ImmatureSignature => {
-                "this token is not good yet: do the clocks differ?".into()
-            }
+            ErrorKind::ImmatureSignature => "this token is not valid yet: check the clocks".into(),
             ErrorKind::InvalidAudience => {
                 format!(
                     "this token was issued for another service: its audience must be `{audience}`"

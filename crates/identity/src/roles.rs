@@ -129,7 +129,7 @@ impl OidcConfig {
             ListedKind::Group => ("group", USER),
         };
         Some(format!(
-            "`{entry}` in `sign_in.{key}` means a {is}; otherwise an administrator writes `{meant}{entry}`"
+            "`{entry}` in `sign_in.{key}` means a {is}; otherwise an administrator must write `{meant}{entry}`"
         ))
     }
 }

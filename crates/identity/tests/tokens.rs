@@ -205,7 +205,7 @@ fn a_person_is_admitted_with_a_good_token_only() {
         refusal(ask(&provider.token("one", &claims)))
     };
     assert!(changed("exp", json!(now() - 3600)).contains("has expired"));
-    assert!(changed("nbf", json!(now() + 3600)).contains("not good yet"));
+    assert!(changed("nbf", json!(now() + 3600)).contains("not valid yet"));
     assert!(changed("aud", json!("shop")).contains("audience must be `farm`"));
     assert!(changed("exp", Value::Null).contains("`exp`"));
     assert!(changed("iss", json!("https://elsewhere.example")).contains("accepts no tokens"));

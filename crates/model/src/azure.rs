@@ -247,7 +247,7 @@ impl AzureFleetOptions {
     hint("identity", "it belongs in `azure`"),
     if_text(
         DiagnosticCode::WrongType,
-        "`logs` is a map with the key `rule`",
+        "`logs` must be a map with the key `rule`",
         "write `logs: { rule: $TEXT }`"
     )
 )]
@@ -307,7 +307,7 @@ impl DataDiskOptions {
     what = "an extension",
     hint(
         "protectedSettings",
-        "a fleet holds no secrets: let the extension use `azure.identity`"
+        "an extension cannot receive secrets: have it use `azure.identity`"
     )
 )]
 pub struct VmExtension {

@@ -124,8 +124,9 @@ pub fn parse_keystrokes(text: &str) -> Result<Vec<KeyAction>, String> {
         rest = &rest[letter.len_utf8()..];
         // Packer does not type line breaks either.
         if !matches!(letter, '\n' | '\r' | '\t') {
-            let (name, shift) = key_of(letter)
-                .ok_or_else(|| format!("has {letter:?}, for which a keyboard has no key"))?;
+            let (name, shift) = key_of(letter).ok_or_else(|| {
+                format!("contains {letter:?}, which cannot be typed on the keyboard")
+            })?;
             typed.push(KeyAction::Key { name, shift });
         }
     }
@@ -183,7 +184,7 @@ fn pause(text: &str) -> Result<Option<TimeSpan>, String> {
         milliseconds = milliseconds.saturating_add(number.saturating_mul(length));
     }
     if milliseconds > WAIT_MAX_MS {
-        return Err(format!("has a pause of {text}, and the longest is 1h"));
+        return Err(format!("has a pause of {text}, but the limit is 1h"));
     }
     Ok(Some(TimeSpan::from_millis(milliseconds)))
 }
@@ -248,11 +249,7 @@ mod tests {
     #[test]
     fn what_no_keyboard_has_is_refused_and_what_is_no_key_is_typed() {
         assert!(parse_keystrokes("ä").unwrap_err().contains("'ä'"));
-        assert!(
-            parse_keystrokes("<wait2h>")
-                .unwrap_err()
-                .contains("longest")
-        );
+        assert!(parse_keystrokes("<wait2h>").unwrap_err().contains("limit"));
         // A redirection, as in Packer.
         assert_eq!(parse_keystrokes("<y>").unwrap().len(), 3);
         assert_eq!(parse_keystrokes("<waiting>").unwrap().len(), 9);

@@ -38,7 +38,7 @@ pub fn label_in(capability: &str) -> Option<&str> {
 pub fn check_labels<'l>(labels: impl Iterator<Item = &'l str>) -> Result<(), String> {
     for (index, label) in labels.enumerate() {
         if index == LABELS_MAX {
-            return Err(format!("a worker has at most {LABELS_MAX} labels"));
+            return Err(format!("a worker can have at most {LABELS_MAX} labels"));
         }
         let checked = crate::names::check(label);
         checked.map_err(|why| format!("`{}` is not a label: {why}", shorten(label)))?;
@@ -74,12 +74,12 @@ fn is_listed(worker: &str, list: &[WorkerName]) -> bool {
 pub struct WorkerPlacement {
     /// The worker must be in one of these regions. Default: any region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(NameFormat("a worker's region")).at_most(REGIONS_MAX, "a placement has at most $MAX regions"))]
+    #[key(ListOf(NameFormat("a worker's region")).at_most(REGIONS_MAX, "a placement can have at most $MAX regions"))]
     #[since(Feature::Placement)]
     pub regions: Vec<RegionName>,
     /// The worker must have all of these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(LABEL).at_most(LABELS_MAX, "a placement has at most $MAX labels"))]
+    #[key(ListOf(LABEL).at_most(LABELS_MAX, "a placement can have at most $MAX labels"))]
     #[since(Feature::Placement)]
     pub labels: Vec<String>,
     /// The worker must be one of these, or a machine of one of these worker fleets. A worker chooses
@@ -118,7 +118,7 @@ fn check_placement(reader: &mut DocumentReader, node: &YamlNode, placement: &Wor
     } else {
         return;
     };
-    let hint = "write `placement: { regions: [westeurope], labels: [pci] }`, or leave it out";
+    let hint = "write `placement: { regions: [westeurope], labels: [pci] }`, or remove it";
     reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
 }
 

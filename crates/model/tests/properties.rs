@@ -912,7 +912,8 @@ rollout:
     let escapes = refused("v", "../../etc");
     assert!(
         escapes.contains(
-            &"at bake.steps[1].copy.from: `a/../../etc` leaves the repository by `..`".to_owned()
+            &"at bake.steps[1].copy.from: `a/../../etc` leaves the repository through `..`"
+                .to_owned()
         ),
         "{escapes:#?}"
     );
@@ -986,7 +987,7 @@ fn an_image_that_the_kernel_could_not_put_together_is_refused_in_the_file() {
         let checked = pipeline::parse("oast.yaml", &file(steps, from));
         assert_eq!(checked.value.is_some(), is_right, "{steps} steps on {from}");
         let said: String = checked.problems.iter().map(ToString::to_string).collect();
-        assert_eq!(said.contains("it can have 500"), !is_right, "{said}");
+        assert_eq!(said.contains("the limit is 500"), !is_right, "{said}");
     }
 }
 

@@ -425,7 +425,7 @@ fn a_task_that_waits_says_how_many_come_first() {
     farm.turn();
     assert_eq!(
         why(&farm, last).to_string(),
-        "the one worker that can do it is busy; after 1 task of its team in band normal, where the share of 1 other team is due first"
+        "the only worker that can do it is busy; after 1 task of its team in band normal, where the share of 1 other team is due first"
     );
 }
 

@@ -148,8 +148,8 @@ impl Validate for PortLimits {
 pub enum BindError {
     /// Others could reach it, and there is no TLS to protect the tokens they would send.
     #[error(
-        "refusing to listen on {address}: without TLS only loopback addresses are allowed; \
-         write 127.0.0.1:{port} or [::1]:{port}, or give it TLS: `oast operator pki init` and a \
+        "refusing to listen on {address}: without TLS only loopback addresses are allowed; write \
+         127.0.0.1:{port} or [::1]:{port}, or enable TLS with `oast operator pki init` and a \
          [tls] table in the configuration",
         port = address.port()
     )]
@@ -427,7 +427,7 @@ struct ServedConnection {
 impl ServedConnection {
     async fn open(mut self, stream: TcpStream, tls: Option<&PortAcceptor>) {
         if let Err(err) = stream.set_nodelay(true) {
-            debug!(error = %err, "No TCP_NODELAY on a connection.");
+            debug!(error = %err, "Failed to set TCP_NODELAY on a connection.");
         }
         let Some(tls) = tls else {
             return self.run(stream).await;
@@ -474,7 +474,7 @@ impl ServedConnection {
         };
         if let Err(error) = ended {
             // Clients routinely disconnect mid-request.
-            debug!(error = %error, "A connection ended badly.");
+            debug!(error = %error, "A connection ended with an error.");
         }
     }
 }

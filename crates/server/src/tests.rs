@@ -50,7 +50,7 @@ fn an_address_that_others_can_reach_is_refused_with_the_way_out() {
         assert!(text.starts_with(&format!("refusing to listen on {address}: without TLS")));
         assert!(
             text.contains(
-                "write 127.0.0.1:7443 or [::1]:7443, or give it TLS: `oast operator pki init`"
+                "write 127.0.0.1:7443 or [::1]:7443, or enable TLS with `oast operator pki init`"
             ),
             "{text}"
         );

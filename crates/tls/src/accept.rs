@@ -81,9 +81,9 @@ impl PortAcceptor {
         };
         self.failed.with(&[problem.label()]).inc();
         if self.may_warn(&problem) {
-            warn!(%peer, reason = problem.label(), "A connection is refused: {problem}.");
+            warn!(%peer, reason = problem.label(), "Rejected a connection: {problem}.");
         } else {
-            debug!(%peer, reason = problem.label(), "A connection is refused: {problem}.");
+            debug!(%peer, reason = problem.label(), "Rejected a connection: {problem}.");
         }
         None
     }

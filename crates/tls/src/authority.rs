@@ -51,16 +51,16 @@ pub enum IssueError {
     #[error(transparent)]
     Key(#[from] KeyError),
     /// A host name is not valid in a certificate.
-    #[error("`{0}` is no host name and no IP address")]
+    #[error("`{0}` is neither a host name nor an IP address")]
     Host(String),
     /// There are too many hosts.
-    #[error("a certificate names at most {HOSTS_MAX} hosts")]
+    #[error("a certificate can name at most {HOSTS_MAX} hosts")]
     Hosts,
     /// It is not a CA, or not one that Oast created.
     #[error("{0}")]
     NoAuthority(&'static str),
     /// The CA's certificate has expired or is not yet valid.
-    #[error("the authority `{authority}` is valid from {from} to {until} only: {way_out}")]
+    #[error("the authority `{authority}` is only valid from {from} to {until}: {way_out}")]
     Over {
         /// Its subject.
         authority: String,
@@ -134,7 +134,7 @@ impl CertificateAuthority {
                 CertificateAuthority::open(certificate.clone(), key.clone())
             }
             _ => Err(IssueError::NoAuthority(
-                "an authority's file holds its key and its certificate",
+                "an authority's file must contain its key and its certificate",
             )),
         }
     }
@@ -149,7 +149,7 @@ impl CertificateAuthority {
         key: PrivateKey,
     ) -> Result<CertificateAuthority, IssueError> {
         let ours = IssueError::NoAuthority(
-            "this is no authority of a farm: `oast operator pki init` makes one",
+            "this is not a farm's certificate authority: create one with `oast operator pki init`",
         );
         let Some(name) = certificate.name() else {
             return Err(ours);
@@ -165,7 +165,7 @@ impl CertificateAuthority {
         }
         if key.public()? != certificate.public_key() {
             return Err(IssueError::NoAuthority(
-                "the private key is not the one of the authority's certificate",
+                "the private key does not match the authority's certificate",
             ));
         }
         Ok(CertificateAuthority {
@@ -255,9 +255,9 @@ impl CertificateAuthority {
                 from: first,
                 until: last,
                 way_out: if now < first {
-                    "is the clock of this machine right?"
+                    "check this machine's clock"
                 } else {
-                    "`oast operator pki issue member` makes a new one"
+                    "create a new one with `oast operator pki issue member`"
                 },
             });
         }

@@ -250,8 +250,8 @@ impl Certificate {
         };
         let kind = match (self.is_root(), self.authority) {
             (true, _) => "the root of a farm's trust, self-signed",
-            (false, true) => "may sign certificates of others",
-            (false, false) => "may not sign others",
+            (false, true) => "can sign other certificates",
+            (false, false) => "cannot sign other certificates",
         };
         let state = if now < self.not_before {
             "not valid yet"
@@ -272,9 +272,9 @@ impl Certificate {
             &self.serial[..self.serial.len().min(SERIAL_SHOWN / 2)],
         );
         vec![
-            ("Speaks for", who),
+            ("Farm identity", who),
             ("Kind", kind.to_owned()),
-            ("Answers for hosts", hosts),
+            ("Valid for hosts", hosts),
             ("Subject", self.subject_name.clone()),
             ("Signed by", self.issuer_name.clone()),
             ("State", state.to_owned()),

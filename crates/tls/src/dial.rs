@@ -55,16 +55,16 @@ pub enum DialError {
     Roots(#[from] FileError),
     /// No CA is configured.
     #[error(
-        "no authority is known: give the farm's with `--ca FILE`, or keep it: `oast context set NAME --addr ADDRESS --ca FILE`"
+        "no authority is known: pass the farm's with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
     )]
     NoRoots,
     /// The pin is malformed.
     #[error(
-        "`{0}` is no pin of an authority: it is `sha256:` and 64 hex digits, as `oast operator worker-token create` prints it"
+        "`{0}` is not an authority pin: expected `sha256:` and 64 hex digits, as `oast operator worker-token create` prints it"
     )]
     Pin(String),
     /// rustls rejected the configuration.
-    #[error("set TLS up")]
+    #[error("set up TLS")]
     Setup(#[source] rustls::Error),
 }
 
@@ -300,7 +300,7 @@ impl tower::Service<Uri> for DialConnector {
         let dialer = self.0.clone();
         Box::pin(async move {
             let Some(address) = uri.authority() else {
-                let what = format!("`{uri}` names no host");
+                let what = format!("`{uri}` has no host");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
             };
             dialer.dial(address.as_str()).await.map(TokioIo::new)

@@ -102,7 +102,7 @@ pub enum TlsIdentityError {
         err: IssueError,
     },
     /// rustls rejected the certificates.
-    #[error("set TLS up with the files in {}", folder.display())]
+    #[error("set up TLS with the files in {}", folder.display())]
     Setup {
         /// The certificate directory.
         folder: PathBuf,
@@ -292,10 +292,10 @@ impl TlsIdentity {
         match chain.first() {
             Some(first) if first.public_key() == public => {
                 if first.name().as_ref() != Some(current.name()) {
-                    return Err(unfit("would get a certificate of another name"));
+                    return Err(unfit("would get a certificate for another name"));
                 }
             }
-            _ => return Err(unfit("would get a certificate of another key")),
+            _ => return Err(unfit("would get a certificate for another key")),
         }
         verify_own_chain(path, &current.callers, chain, self.clock())
     }
@@ -441,10 +441,10 @@ fn server(
 fn missing_file_hint(role: CertificateRole) -> &'static str {
     match role {
         CertificateRole::Worker => {
-            "`oast worker --join TOKEN` makes it; `oast operator worker-token create` makes the token"
+            "`oast worker --join TOKEN` creates it; `oast operator worker-token create` creates the token"
         }
         _ => {
-            "`oast operator pki issue member NAME --host HOST` makes it beside the farm's authority"
+            "`oast operator pki issue member NAME --host HOST` creates it beside the farm's authority"
         }
     }
 }
@@ -463,11 +463,13 @@ fn read_roots(path: &Path, role: CertificateRole) -> Result<Vec<Certificate>, Tl
     };
     if bundle.key.is_some() {
         return Err(unfit(
-            "holds a private key: only the authority's certificate belongs here, its key stays with the operator",
+            "holds a private key: only the authority's certificate belongs here, and its key stays with the operator",
         ));
     }
     if !bundle.chain.iter().all(Certificate::is_authority) {
-        return Err(unfit("holds a certificate that is no authority's"));
+        return Err(unfit(
+            "holds a certificate that does not belong to an authority",
+        ));
     }
     Ok(bundle.chain)
 }
@@ -487,7 +489,7 @@ fn read_pair(path: &Path) -> Result<(PrivateKey, Vec<Certificate>), TlsIdentityE
     })?;
     if public != first.public_key() {
         return Err(unfit(
-            "holds a private key that is not the one of its first certificate",
+            "holds a private key that does not match its first certificate",
         ));
     }
     Ok((key, bundle.chain))
@@ -504,7 +506,7 @@ fn check_name(
     };
     let Some(name) = shown.name() else {
         return Err(unfit(
-            "has no farm identity: `oast operator pki show` shows what is in it".to_owned(),
+            "has no farm identity: `oast operator pki show` shows its contents".to_owned(),
         ));
     };
     if name.role() != options.role {
@@ -573,7 +575,7 @@ fn verify_own_chain(
         Err(err) => Err(TlsIdentityError::Unfit {
             path: path.to_owned(),
             what: format!(
-                "would be refused by the farm ({err}): it must be signed by the authority in {CA_FILE}, or by the member's own issuer"
+                "would be rejected by the farm ({err}): it must be signed by the authority in {CA_FILE}, or by the member's own issuer"
             ),
         }),
     }

@@ -23,7 +23,7 @@ impl fmt::Debug for PrivateKey {
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// The host provided no randomness, or key generation failed.
-    #[error("make a key")]
+    #[error("generate a key")]
     Make(#[source] rcgen::Error),
     /// The bytes are not a supported key.
     #[error(

@@ -46,13 +46,13 @@ pub enum FileError {
         err: io::Error,
     },
     /// The file already exists.
-    #[error("{} is there already and is not overwritten: remove it, or use another folder", path.display())]
+    #[error("{} already exists and will not be overwritten: remove it, or use another directory", path.display())]
     Exists {
         /// The file.
         path: PathBuf,
     },
     /// The file holds a key and is readable by other users.
-    #[error("{} holds a private key and others may read it: chmod 600 {}", path.display(), path.display())]
+    #[error("{} holds a private key and is readable by other users: chmod 600 {}", path.display(), path.display())]
     Open {
         /// The file.
         path: PathBuf,
@@ -127,7 +127,7 @@ impl PemBundle {
                 SectionKind::EcPrivateKey | SectionKind::RsaPrivateKey => {
                     der.zeroize();
                     return Err(
-                        "holds a private key in an old form: convert it with `openssl pkcs8 -topk8 -nodes`",
+                        "holds a private key in an old format: convert it with `openssl pkcs8 -topk8 -nodes`",
                     );
                 }
                 _ => {}

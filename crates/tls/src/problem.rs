@@ -14,7 +14,7 @@ use super::name::{CertificateName, CertificateRole};
 pub enum CertificateProblem {
     /// The certificate has expired.
     #[error(
-        "{whose} expired at {at}, and it is {now} here: have it renewed (`oast operator pki issue`, or rejoin the worker), or set the clock"
+        "{whose} expired at {at}, and the local time is {now}: renew it (`oast operator pki issue`, or rejoin the worker), or correct the clock"
     )]
     Expired {
         /// The certificate's owner.
@@ -26,7 +26,7 @@ pub enum CertificateProblem {
     },
     /// The certificate is not yet valid.
     #[error(
-        "{whose} is valid from {at} only, and it is {now} here: set the clock of this machine or of the one that signed it"
+        "{whose} is not valid before {at}, and the local time is {now}: correct the clock of this machine or of the one that signed it"
     )]
     NotYet {
         /// The certificate's owner.
@@ -37,7 +37,7 @@ pub enum CertificateProblem {
         now: Timestamp,
     },
     /// No trusted CA signed the certificate.
-    #[error("{whose} is signed by `{signer}`, which this farm's ca.pem does not know: {way_out}")]
+    #[error("{whose} is signed by `{signer}`, which is not in this farm's ca.pem: {way_out}")]
     Authority {
         /// The certificate's owner.
         whose: String,
@@ -48,7 +48,7 @@ pub enum CertificateProblem {
     },
     /// The certificate belongs to another farm.
     #[error(
-        "{whose} belongs to the farm `{theirs}`, this is `{ours}`: use an address and a certificate of the same farm"
+        "{whose} belongs to the farm `{theirs}`, but this is `{ours}`: use an address and a certificate of the same farm"
     )]
     Farm {
         /// The certificate's owner.
@@ -60,7 +60,7 @@ pub enum CertificateProblem {
     },
     /// The certificate does not cover the dialled host.
     #[error(
-        "{whose} is not for the host {host}, only for {hosts}: call it by such a name, or issue it again with `--host {host}`"
+        "{whose} is not valid for the host {host}, only for {hosts}: connect with one of those names, or issue it again with `--host {host}`"
     )]
     Host {
         /// The certificate's owner.
@@ -90,13 +90,13 @@ pub enum CertificateProblem {
     #[error("{0}")]
     Refused(String),
     /// The other end does not speak TLS.
-    #[error("the other end does not speak TLS: {0}")]
+    #[error("the peer does not speak TLS: {0}")]
     Plain(&'static str),
     /// The handshake timed out.
-    #[error("the TLS handshake was not over in time")]
+    #[error("the TLS handshake timed out")]
     Slow,
     /// The connection was interrupted.
-    #[error("the connection broke off during the TLS handshake")]
+    #[error("the connection was lost during the TLS handshake")]
     Broken,
     /// Any other failure, with the library's message.
     #[error("the TLS handshake failed: {0}")]
@@ -259,10 +259,10 @@ fn unknown_authority_hint(
 ) -> String {
     match (theirs, ours) {
         (None, None) => {
-            "give the farm's authority with `--ca FILE`, or keep it: `oast context set NAME --addr ADDRESS --ca FILE`"
+            "pass the farm's authority with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
         }
         (Some(_), None) => {
-            "it is a farm's own authority; keep it with the farm: `oast context set NAME --addr ADDRESS --ca FILE` (FILE is ca.pem of a member)"
+            "it is a farm's own authority; save it in the context: `oast context set NAME --addr ADDRESS --ca FILE` (FILE is ca.pem of a member)"
         }
         (_, Some(_)) => {
             "issue the certificate with this farm's authority, or add the other authority to ca.pem on every member and worker"
@@ -291,22 +291,22 @@ fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
             own.not_before(),
             own.not_after()
         ),
-        None => "us, who showed no certificate".to_owned(),
+        None => "this process, which presented no certificate".to_owned(),
     };
     match alert {
         AlertDescription::CertificateExpired => format!(
-            "the other end says that the certificate has expired or is not yet valid; it refused {shown}: renew it, or compare both clocks"
+            "the peer reports that the certificate has expired or is not yet valid; it rejected {shown}: renew it, or compare both clocks"
         ),
         AlertDescription::UnknownCA => format!(
-            "the other end does not know who signed the certificate; it refused {shown}: both must be of one farm, and its ca.pem must hold this authority"
+            "the peer does not trust the certificate's issuer; it rejected {shown}: both must belong to the same farm, and its ca.pem must hold this authority"
         ),
         AlertDescription::AccessDenied => format!(
-            "the other end does not let this certificate in; it refused {shown}: its log says why (another farm, or a role that may not do this)"
+            "the peer does not accept this certificate; it rejected {shown}: its log says why (another farm, or a role that may not do this)"
         ),
         AlertDescription::CertificateRequired => format!(
-            "the other end wants a certificate; it refused {shown}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
+            "the peer requires a certificate; it rejected {shown}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
         ),
-        other => format!("the other end refused {shown}: {other:?}; its log says why"),
+        other => format!("the peer rejected {shown}: {other:?}; its log says why"),
     }
 }
 
@@ -337,7 +337,8 @@ pub(crate) fn check_identity(
     if !name.role().can_authenticate() {
         return Err(CertificateProblem::Role {
             whose,
-            why: "an authority signs and never speaks for itself".to_owned(),
+            why: "an authority's certificate can only sign, and cannot serve as an identity"
+                .to_owned(),
         });
     }
     if name.role() == CertificateRole::Member {
@@ -353,7 +354,7 @@ pub(crate) fn check_identity(
             return Err(CertificateProblem::Role {
                 whose,
                 why: format!(
-                    "it was signed by `{}`, and a member's certificate is signed by the root or by the member's own issuer",
+                    "it was signed by `{}`, but a member's certificate must be signed by the root or by the member's own issuer",
                     shown.issuer_name()
                 ),
             });

@@ -36,7 +36,7 @@ pub enum RenewError {
     Request(#[from] RequestError),
     /// This member has no issuer.
     #[error(
-        "this member has no issuer.pem: `oast operator pki issue member` makes a certificate and an issuer"
+        "this member has no issuer.pem: `oast operator pki issue member` creates a certificate and an issuer"
     )]
     NoIssuer,
     /// Signing failed.
@@ -168,7 +168,7 @@ pub async fn keep_renewed(
                     count(&renewals, "renewed");
                     (pause, retry_at) = (PAUSE, None);
                     let until = identity.current().certificate().not_after();
-                    info!(%until, "The certificate is renewed.");
+                    info!(%until, "Renewed the certificate.");
                 }
                 Err(err) => {
                     count(&renewals, "failed");

@@ -198,7 +198,7 @@ async fn another_farms_member_is_refused_by_both_ends_with_its_name() {
     .await;
     let text = met.answer.expect_err("the caller judges first");
     assert!(
-        text.contains("oast://acme/member/m1 belongs to the farm `acme`, this is `evil`"),
+        text.contains("oast://acme/member/m1 belongs to the farm `acme`, but this is `evil`"),
         "{text}"
     );
 
@@ -217,7 +217,7 @@ async fn another_farms_member_is_refused_by_both_ends_with_its_name() {
     assert_eq!(failures(&m1, "unknown_authority"), 1.0);
     let text = met.answer.expect_err("refused");
     assert!(
-        text.contains("does not know who signed the certificate"),
+        text.contains("does not trust the certificate's issuer"),
         "{text}"
     );
     assert!(text.contains("oast://acme/member/m9"), "{text}");
@@ -282,8 +282,8 @@ async fn a_certificate_whose_time_is_over_or_has_not_come_is_refused_with_both_t
     let text = met
         .answer
         .expect_err("the member's is not valid yet either");
-    assert!(text.contains("is valid from"), "{text}");
-    assert!(text.contains("set the clock"), "{text}");
+    assert!(text.contains("is not valid before"), "{text}");
+    assert!(text.contains("correct the clock"), "{text}");
 }
 
 #[tokio::test]
@@ -299,7 +299,10 @@ async fn a_host_that_the_certificate_does_not_name_is_refused_by_the_caller() {
     )
     .await;
     let text = met.answer.expect_err("called as 127.0.0.1");
-    assert!(text.contains("is not for the host 127.0.0.1"), "{text}");
+    assert!(
+        text.contains("is not valid for the host 127.0.0.1"),
+        "{text}"
+    );
     assert!(text.contains("m1.example, 10.0.0.1"), "{text}");
     assert!(text.contains("--host 127.0.0.1"), "{text}");
 }
@@ -335,7 +338,7 @@ async fn a_worker_cannot_answer_as_a_member_and_an_issuer_makes_no_other_member(
         .open(&folder, CertificateRole::Member)
         .expect_err("not believed");
     assert!(
-        error.to_string().contains("would be refused by the farm"),
+        error.to_string().contains("would be rejected by the farm"),
         "{error}"
     );
     // A worker it may make.
@@ -424,7 +427,7 @@ async fn who_speaks_no_tls_is_told_so_and_so_is_who_meets_no_tls() {
     let dialer = MemberDialer::farm(farm.worker("w1"));
     let (_stream, text) = tokio::join!(answering, call(&dialer, address));
     let text = text.expect_err("no TLS there");
-    assert!(text.contains("the other end does not speak TLS"), "{text}");
+    assert!(text.contains("the peer does not speak TLS"), "{text}");
 }
 
 #[tokio::test]
@@ -526,13 +529,13 @@ fn files_with_keys_are_their_owners_alone_and_nothing_is_overwritten() {
     };
     assert_eq!((mode(IDENTITY_FILE), mode(ISSUER_FILE)), (0o600, 0o600));
     let files = CertificateFiles::worker(&farm.root, "w1", farm.lives(HOUR)).expect("signed");
-    let error = files.create(m1.folder()).expect_err("there already");
+    let error = files.create(m1.folder()).expect_err("already exists");
     assert!(matches!(error, FileError::Exists { .. }), "{error}");
     let path = m1.folder().join(IDENTITY_FILE);
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
     let error = farm
         .open(m1.folder(), CertificateRole::Member)
-        .expect_err("others may read it");
+        .expect_err("readable by other users");
     assert!(error.to_string().contains("chmod 600"), "{error}");
 }
 

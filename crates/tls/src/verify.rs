@@ -150,7 +150,7 @@ impl ServerCertVerifier for MemberVerifier {
         if name.role() != CertificateRole::Member {
             record_problem(CertificateProblem::Role {
                 whose: format!("the certificate of {name}"),
-                why: "only a member answers calls".to_owned(),
+                why: "only a member can accept calls".to_owned(),
             });
             return Err(CertificateError::ApplicationVerificationFailure.into());
         }
@@ -308,7 +308,7 @@ impl ServerCertVerifier for ExternalVerifier {
                         .map_or("?", Certificate::issuer_name)
                         .to_owned(),
                     way_out: format!(
-                        "no root with the pin {pin} was shown; compare it with `oast operator pki show ca.pem` on a member, and the address with the farm's own port"
+                        "no root with the pin {pin} was presented; compare it with `oast operator pki show ca.pem` on a member, and the address with the internal port"
                     ),
                 },
                 _ => CertificateProblem::of_certificate(

@@ -88,7 +88,7 @@ impl fmt::Display for Seq {
 
 /// A string is not a valid id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{text}` is no {kind}; one looks like {example}")]
+#[error("`{text}` is not a valid {kind}, such as {example}")]
 pub struct ParseIdError {
     text: String,
     kind: &'static str,

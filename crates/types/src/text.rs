@@ -11,13 +11,13 @@ pub enum TextError {
     #[error("it is saved as UTF-16: save it as UTF-8")]
     Utf16,
     /// The file starts as UTF-16 but is invalid later.
-    #[error("it begins as UTF-16 and has bytes that are not: save it as UTF-8")]
+    #[error("it starts as UTF-16 but contains invalid bytes: save it as UTF-8")]
     Damaged,
     /// The file is UTF-32, which no current tool writes.
     #[error("it is saved as UTF-32: save it as UTF-8")]
     Utf32,
     /// It is compressed.
-    #[error("it is compressed (gzip): commit the text itself")]
+    #[error("it is compressed (gzip): commit the uncompressed file")]
     Gzip,
     /// The file has a legacy encoding, or is not text.
     #[error("line {line}, column {column} is not UTF-8 (byte 0x{byte:02x}): save it as UTF-8")]

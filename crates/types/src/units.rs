@@ -24,48 +24,46 @@ pub const SIZE_MAX: u64 = 64 << 40;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UnitError {
     /// Not a duration at all.
-    #[error("a duration is a number with a unit, such as 30s, 5m, 1h30m or 250ms")]
+    #[error("a duration must be a number with a unit, such as 30s, 5m, 1h30m or 250ms")]
     Duration,
     /// A number without a unit.
     #[error("a duration needs a unit: did you mean {0}s?")]
     DurationWithoutUnit(u64),
     /// `5M` is five minutes for some programs, and five months for others.
-    #[error("`M` is minutes for some programs and months for others: write {0}m")]
+    #[error("`M` can mean minutes or months: write {0}m")]
     DurationCapital(String),
     /// `30m1h` or `1m1m`.
-    #[error(
-        "the units of a duration stand from the largest to the smallest, each once, as in 1h30m"
-    )]
+    #[error("the units of a duration must go from largest to smallest, each once, as in 1h30m")]
     DurationOrder,
     /// Finer than the smallest unit.
-    #[error("a duration is a whole number of milliseconds")]
+    #[error("a duration must be a whole number of milliseconds")]
     DurationTooFine,
     /// Above [`DURATION_MAX`].
-    #[error("a duration is at most 366d")]
+    #[error("a duration must be at most 366d")]
     DurationTooLong,
     /// Not a size at all.
-    #[error("a size is a number with a unit, such as 512MiB or 4GiB")]
+    #[error("a size must be a number with a unit, such as 512MiB or 4GiB")]
     Size,
     /// A number without a unit, and what was probably meant.
     #[error("a size needs a unit: did you mean {0}?")]
     SizeWithoutUnit(String),
     /// A decimal unit, which is too easily confused with a binary one.
-    #[error("sizes count in units of 1024: write {0}")]
+    #[error("sizes use binary units: write {0}")]
     SizeDecimal(String),
     /// A fraction of a byte.
-    #[error("a size is a whole number of bytes")]
+    #[error("a size must be a whole number of bytes")]
     SizeTooFine,
     /// Above [`SIZE_MAX`].
-    #[error("a size is at most 64TiB")]
+    #[error("a size must be at most 64TiB")]
     SizeTooLarge,
     /// Not a count or percentage.
-    #[error("an amount is a whole number such as 2, or a percentage such as 25%")]
+    #[error("an amount must be a whole number such as 2, or a percentage such as 25%")]
     Amount,
     /// Larger than any group.
-    #[error("an amount is at most {}", u32::MAX)]
+    #[error("an amount must be at most {}", u32::MAX)]
     AmountTooLarge,
     /// A percentage outside 1-100.
-    #[error("a percentage is between 1% and 100%")]
+    #[error("a percentage must be between 1% and 100%")]
     Percent,
 }
 

@@ -58,7 +58,7 @@ async fn a_user_of_gitea_gets_a_token_through_the_browser() -> Result<()> {
     let ann = Cli::new(&oast, home.path());
     let login = ["login", "--addr", &address];
     ann.run(&[&login[..], &["--device-code"]].concat())?
-        .failed(4, &["has no sign-in with a code", "--browser"])?;
+        .failed(4, &["does not support sign-in with a code", "--browser"])?;
     let (done, page) = browser.sign_in(&ann, &login, ("ann", PASSWORD))?;
     ensure!(done.code == 0, "{done:?}\n{page}");
     ensure!(page.contains("Signed in as ann@example.invalid"), "{page}");

@@ -113,7 +113,7 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
         (
             "coordinator",
             "/etc/oast/member/coordinator.toml",
-            "Member runs|Requesting a member id",
+            "The member is running|Requesting a member id",
         )
     } else {
         ("worker", "/etc/oast/worker.toml", "Worker runs")

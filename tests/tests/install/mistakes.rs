@@ -41,7 +41,7 @@ pub(super) fn each_has_a_message(hosts: &Hosts) -> Result<()> {
     let faketime = "DONT_FAKE_MONOTONIC=1 faketime -f";
     fails(
         &join.replace("| oast", &format!("| {faketime} -1d oast")),
-        &["set the clock"],
+        &["correct the clock"],
     )?;
     fails(
         &format!("{faketime} +10m {DOCTOR}"),

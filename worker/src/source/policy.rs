@@ -75,12 +75,12 @@ mod tests {
     #[test]
     fn what_a_policy_cannot_have_is_refused_and_the_run_waits() {
         for (steps, why) in [
-            ("  - env: { A: b }", "sets no `env`"),
+            ("  - env: { A: b }", "cannot set `env`"),
             ("  - copy: { from: a, to: /a }", "has no repository"),
             ("  - run: { script: a.sh }", "has no repository"),
             (
                 "  - run: id\n    secrets: [{ name: a, env: A }]",
-                "no secrets",
+                "cannot receive secrets",
             ),
             ("  - run: make ${{ inputs.a }}", "there is no input"),
         ] {

@@ -79,8 +79,8 @@ fn select(
     if let PruneScope::Team(team) = scope
         && !used_teams.contains(resource::current_team(stored, team))
     {
-        let message = format!("the files declare nothing of team `{team}`");
-        let hint = "check --team and the directory; to delete all that the team has, declare only its Team";
+        let message = format!("the files declare nothing for team `{team}`");
+        let hint = "check --team and the directory; to delete all of the team's resources, declare only its Team";
         return Err(CliError::failed(plain(&message)).hint(hint));
     }
     let team_kind = ResourceKind::Team.as_str();

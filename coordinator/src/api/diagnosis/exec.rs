@@ -40,7 +40,7 @@ impl ApiService {
     ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
         let Some(Input::Open(mut asked)) = first.and_then(|first| first.input) else {
-            return Err(status::invalid("input", "a command begins with `open`"));
+            return Err(status::invalid("input", "a command must begin with `open`"));
         };
         if let Some(leader) = self.leader_connection(caller)? {
             let first = v1::ExecInput {
@@ -77,7 +77,7 @@ impl ApiService {
             .write_as_leader(Command::NoteAudit { records })
             .await?;
         let by = &caller.principal.name;
-        info!(fleet = %name, instance = started.instance, by, "A command is run in an instance.");
+        info!(fleet = %name, instance = started.instance, by, "Running a command in an instance.");
         asked.fleet = name.to_string();
         asked.instance.clone_from(&started.instance);
         let needed = FleetPermission {

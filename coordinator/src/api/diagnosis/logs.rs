@@ -93,14 +93,17 @@ fn check_limits(asked: &v1::TailFleetLogsRequest) -> Result<(), Status> {
         return Err(status::invalid("tail", message));
     }
     if asked.until_us > 0 && asked.follow {
-        return Err(status::invalid("until_us", "a followed log has no end"));
+        return Err(status::invalid(
+            "until_us",
+            "an end time cannot be combined with following the log",
+        ));
     }
     if asked.until_us > 0 && asked.until_us < asked.since_us {
         return Err(status::invalid("until_us", "the end is before the start"));
     }
     if !asked.release.is_empty() && asked.release.parse::<ReleaseRef>().is_err() {
         let message = format!(
-            "`{}` names no release; write web:3, or web:3+2 for one revision of its settings",
+            "`{}` is not a release; write web:3, or web:3+2 for one revision of its settings",
             asked.release
         );
         return Err(status::invalid("release", message));

@@ -95,7 +95,7 @@ impl BackupRestore {
         }
         if pending.backup != self.backup.summary.id {
             return Err(Refused(format!(
-                "another member was restored from backup {0}, not {1}: pass --id {0}, or begin again on that member",
+                "another member was restored from backup {0}, not {1}: pass --id {0}, or start over on that member",
                 pending.backup, self.backup.summary.id
             )));
         }
@@ -104,7 +104,7 @@ impl BackupRestore {
             .iter()
             .map(|(id, address)| format!("{id}={address}"));
         Err(Refused(format!(
-            "another member was restored with other members: pass --members {}, or begin again on that member",
+            "another member was restored with other members: pass --members {}, or start over on that member",
             peers.collect::<Vec<String>>().join(",")
         )))
     }

@@ -139,7 +139,7 @@ fn a_manifest_stays_out_while_the_backups_copy_of_its_chunk_is_damaged() {
     damaged.lose_all();
     let outcome = damaged.repair();
     assert_eq!((outcome.objects, outcome.gaps.len()), (0, 2));
-    assert!(outcome.gaps[0].problem.contains("cut short"), "{outcome:?}");
+    assert!(outcome.gaps[0].problem.contains("truncated"), "{outcome:?}");
     let manifest = StoreObject::Manifest(damaged.blob);
     assert_eq!(damaged.faulty_objects().unwrap(), [manifest]);
 }

@@ -63,12 +63,12 @@ impl GitHost {
         let token = token(headers).ok_or_else(|| {
             refuse(
                 StatusCode::UNAUTHORIZED,
-                "a token is needed: any user name, the token as password",
+                "a token is required: use any user name, with the token as the password",
             )
         })?;
         let now = self.farm.clock().wall();
         let principal = tokens::holder(&view, &token, now)
-            .ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "this token is not known here"))?;
+            .ok_or_else(|| refuse(StatusCode::UNAUTHORIZED, "this token is unknown"))?;
         self.notes
             .token_uses
             .note(&view, &tokens::hash(&token), now);
@@ -111,7 +111,7 @@ impl GitHost {
                 return Err(refuse(StatusCode::NOT_FOUND, notice));
             }
             let text = format!(
-                "no repository `{written}` is served here: make a resource of kind Repository with `url: farm:{written}` and `oast apply` it"
+                "no repository `{written}` is hosted here: declare a resource of kind Repository with `url: farm:{written}` and `oast apply` it"
             );
             return Err(refuse(StatusCode::NOT_FOUND, text));
         };
@@ -174,7 +174,7 @@ impl GitHost {
             let making = create_repository(folder.to_owned(), place.clone());
             let made = run_to_completion(&self.tasks, "git-init", making).await?;
             made.map_err(|err| {
-                warn!(repository = %name, error = %err, "A repository could not be made.");
+                warn!(repository = %name, error = %err, "Failed to create a repository.");
                 refuse(StatusCode::INTERNAL_SERVER_ERROR, err.to_string())
             })?;
         }

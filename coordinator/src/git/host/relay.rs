@@ -50,7 +50,7 @@ pub(super) async fn advertise(
     let Some(service) = wanted.service.as_deref().and_then(GitService::parse) else {
         return refuse(
             StatusCode::FORBIDDEN,
-            "only git's smart protocol is spoken here",
+            "only Git's smart protocol is supported",
         );
     };
     let admitted = match host.admit(&path.into_text(), service, &headers).await {
@@ -96,7 +96,7 @@ pub(super) async fn exchange(
     request: Request,
 ) -> Response {
     let Some(service) = GitService::parse(&service) else {
-        return refuse(StatusCode::NOT_FOUND, "git knows no such service");
+        return refuse(StatusCode::NOT_FOUND, "unknown Git service");
     };
     let admitted = match host
         .admit(&path.into_text(), service, request.headers())

@@ -195,7 +195,7 @@ fn verify(entry: &Utf8Path, known: Option<FileStamps>) -> io::Result<FileStamps>
     if is_known || fs::read(entry.join(CHECKSUM))? == checksum(entry)? {
         return Ok(found);
     }
-    Err(io::Error::other("its checksum differs"))
+    Err(io::Error::other("its checksum does not match"))
 }
 
 fn stamps(entry: &Utf8Path) -> io::Result<FileStamps> {

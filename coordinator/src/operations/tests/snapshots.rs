@@ -245,11 +245,11 @@ async fn a_file_with_a_good_checksum_and_foreign_content_is_refused() {
         "{error}"
     );
     let error = write(&header, &records, &history[..1]).unwrap_err();
-    assert!(error.contains("its history is not the one"), "{error}");
+    assert!(error.contains("its history does not match"), "{error}");
     let mut other = header.clone();
     other.seq += 1;
     let error = write(&other, &records, &history).unwrap_err();
-    assert!(error.contains("its description is not"), "{error}");
+    assert!(error.contains("its description does not match"), "{error}");
     let mut newer = header.clone();
     newer.cluster_version = 1_000;
     let error = write(&newer, &records, &history).unwrap_err();

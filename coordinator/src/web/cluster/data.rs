@@ -50,7 +50,7 @@ async fn answer<T>(
 ) -> Result<T, String> {
     match timeout(&**api.farm.clock(), ANSWER, call).await {
         Ok(answer) => answer.map_err(|status| status.message().to_owned()),
-        Err(_) => Err(format!("no answer within {} seconds", ANSWER.as_secs())),
+        Err(_) => Err(format!("no response within {} seconds", ANSWER.as_secs())),
     }
 }
 
@@ -61,7 +61,7 @@ fn or_problem(part: Result<Markup, String>) -> Markup {
 fn migration(status: &v1::StoreMigrationStatus) -> Markup {
     // A farm that began on an account reports a finished migration without a start.
     if status.began_ms == 0 {
-        return html! { p.quiet { "No migration has begun." } };
+        return html! { p.quiet { "No migration has started." } };
     }
     html! {
         @if !status.problem.is_empty() { p.problem role="alert" { "✖ " (status.problem) } }
@@ -78,7 +78,7 @@ fn migration(status: &v1::StoreMigrationStatus) -> Markup {
             @if status.damaged_objects > 0 {
                 dt { "Damaged objects" } dd.bad { (status.damaged_objects) ", which were left out" }
             }
-            @for obstacle in &status.waiting { dt { "Waits for" } dd { (words::message(obstacle)) } }
+            @for obstacle in &status.waiting { dt { "Waiting for" } dd { (words::message(obstacle)) } }
         }
     }
 }
@@ -86,7 +86,7 @@ fn migration(status: &v1::StoreMigrationStatus) -> Markup {
 fn backup(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
     let Some(last) = last else {
         return html! {
-            p.note { "The farm has no complete backup. " code { "oast operator backup create DIR" } " makes one." }
+            p.note { "The farm has no complete backup. " code { "oast operator backup create DIR" } " creates one." }
         };
     };
     html! {

@@ -93,7 +93,7 @@ macro_rules! catalogue {
 
 catalogue! {
     BuildInfo = Gauge, "oast_build_info", ["version", "role"],
-        "Always 1; the labels say which version runs in which role.";
+        "Always 1; the labels give the version and the role.";
     ProcessStart = Gauge, "process_start_time_seconds", [],
         "Start time of the process since the Unix epoch in seconds.";
     ProcessUptime = Gauge, "oast_process_uptime_seconds", [],
@@ -185,7 +185,7 @@ catalogue! {
     RaftDigestChecks = Counter, "oast_raft_digest_checks_total", ["result"],
         "Comparisons of the members' states by result (equal, different, undecided).";
     RaftClockSkew = Gauge, "oast_raft_clock_skew_seconds", [],
-        "This member's wall clock minus that of most voters.";
+        "This member's wall clock minus that of a majority of the voters.";
     RaftBarred = Gauge, "oast_raft_clock_barred", [],
         "1 if clock skew prevents this member from leading, else 0.";
 
@@ -223,9 +223,9 @@ catalogue! {
         "Renames of teams and moves between them that this member accepted, by kind (rename, move).";
 
     RunsTotal = Counter, "oast_runs_total", ["team", "outcome"],
-        "Ended runs by outcome (succeeded, failed, errored, cancelled, skipped).";
+        "Finished runs by outcome (succeeded, failed, errored, cancelled, skipped).";
     PipelineRuns = Counter, "oast_pipeline_runs_total", ["team", "pipeline", "outcome"],
-        "Ended runs of each pipeline, on any branch, by outcome (succeeded, failed, errored).";
+        "Finished runs of each pipeline, on any branch, by outcome (succeeded, failed, errored).";
     PipelineStatus = Gauge, "oast_pipeline_status", ["team", "pipeline", "state", "level"],
         "Always 1; the labels give the status of each pipeline's default branch.";
     RunsOpen = Gauge, "oast_runs_open", [],
@@ -235,7 +235,7 @@ catalogue! {
     DeliverySeconds = Histogram(LONG), "oast_delivery_duration_seconds", ["team"],
         "Time from the start of a successful run until all its fleets ran its version.";
     QueueDepth = Gauge, "oast_queue_depth", ["priority"],
-        "Tasks that are ready and wait for a worker, by priority band.";
+        "Tasks that are ready and waiting for a worker, by priority band.";
     QueueOldestWait = Gauge, "oast_queue_oldest_wait_seconds", ["priority"],
         "Wait time of the oldest ready task in each priority band.";
     QueueWaitSeconds = Histogram(SLOW), "oast_queue_wait_seconds", ["priority"],
@@ -273,9 +273,9 @@ catalogue! {
         "Unpacked layers and disks evicted from this worker's cache.";
 
     RolloutsTotal = Counter, "oast_rollouts_total", ["team", "outcome"],
-        "Ended rollouts by outcome (succeeded, rolled_back, failed). A manual rollback counts as rolled_back.";
+        "Finished rollouts by outcome (succeeded, rolled_back, failed). A manual rollback counts as rolled_back.";
     FleetRollouts = Counter, "oast_fleet_rollouts_total", ["team", "fleet", "outcome"],
-        "Ended rollouts of each fleet by outcome (deployed, rolled_back, failed, and reverted for a manual rollback).";
+        "Finished rollouts of each fleet by outcome (deployed, rolled_back, failed, and reverted for a manual rollback).";
     RolloutStatus = Gauge, "oast_rollout_status", ["team", "fleet", "state", "level"],
         "Always 1; the labels give the status of each open rollout.";
     FleetStatus = Gauge, "oast_fleet_status", ["team", "fleet", "state", "level"],
@@ -285,9 +285,9 @@ catalogue! {
     FleetDesired = Gauge, "oast_fleet_desired_instances", ["team", "fleet"],
         "Instances that the fleet declares, or to which it has scaled.";
     FleetMinInstances = Gauge, "oast_fleet_min_instances", ["team", "fleet"],
-        "The least instances of a fleet with `scale`.";
+        "Minimum number of instances of a fleet with `scale`.";
     FleetMaxInstances = Gauge, "oast_fleet_max_instances", ["team", "fleet"],
-        "The most instances of a fleet with `scale`.";
+        "Maximum number of instances of a fleet with `scale`.";
     FleetDemand = Gauge, "oast_fleet_demand_instances", ["team", "fleet"],
         "Instances that a fleet with `scale` needs, which can exceed its maximum; absent while unknown.";
     FleetDemandKnown = Gauge, "oast_fleet_demand_known", ["team", "fleet"],
@@ -309,9 +309,9 @@ catalogue! {
     ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
         "Failed requests that a release counted at its fleet's `metrics` endpoint.";
     FleetSettingsRevision = Gauge, "oast_fleet_settings_revision", ["team", "fleet"],
-        "The settings revision of the fleet's good release; 0 without settings.";
+        "The settings revision of the fleet's stable release; 0 without settings.";
     FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],
-        "Secrets of the fleet that have a newer version than its good release.";
+        "Secrets of the fleet that have a newer version than its stable release.";
     CommandOutcome = Gauge, "oast_fleet_command_outcome", ["team", "fleet", "command", "cause", "outcome"],
         "Always 1; the labels give the cause (before, after, job, manual) and outcome of the last execution of each named command.";
     CommandLastSuccess = Gauge, "oast_fleet_command_last_success_timestamp_seconds", ["team", "fleet", "command"],
@@ -321,11 +321,11 @@ catalogue! {
     RolloutSeconds = Histogram(LONG), "oast_rollout_duration_seconds", ["outcome"],
         "Duration of a rollout from start to end.";
     PolicyOverrides = Counter, "oast_rollout_policy_overrides_total", ["team"],
-        "Ended rollouts for which an administrator overrode the fleet's policy.";
+        "Finished rollouts for which an administrator overrode the fleet's policy.";
     RolloutsOpen = Gauge, "oast_rollouts_open", ["phase"],
         "Rollouts that have not ended, by phase.";
     FleetInstances = Gauge, "oast_fleet_instances", ["team", "state"],
-        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as their provider shows them; unknown while it does not answer.";
+        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as their provider shows them; unknown while it does not respond.";
     FleetLogAgents = Gauge, "oast_fleet_log_agents", ["team", "state"],
         "Instances of a team's fleets with `azure.logs`, by the state of their agent (installing, ready, failed).";
     FleetImageAge = Gauge, "oast_fleet_image_age_seconds", ["team"],
@@ -347,7 +347,7 @@ catalogue! {
     FleetLogLines = Counter, "oast_fleet_log_lines_total", ["outcome"],
         "Lines of instances' logs that this worker read for users, by outcome (sent, dropped).";
     GateEvaluations = Counter, "oast_gate_evaluations_total", ["result"],
-        "Gate evaluations before and during a soak, by result (open, shut, unknown).";
+        "Gate evaluations before and during a soak, by result (open means passed, shut means failed, or unknown).";
     TeamSlotSeconds = Gauge, "oast_team_slot_seconds", ["team", "month"],
         "Total duration of a team's leases, in the current and the previous month.";
     TeamStoredBytes = Gauge, "oast_team_stored_bytes", ["team", "month"],
@@ -359,7 +359,7 @@ catalogue! {
     TeamInstanceSeconds = Gauge, "oast_team_instance_seconds", ["team", "month"],
         "Sizes of a team's fleets summed over time, in the current and the previous month.";
     TeamQuotaUsed = Gauge, "oast_team_quota_used", ["team", "resource"],
-        "Present use of a team's quota, by resource (instances, or storage in bytes).";
+        "Current use of a team's quota, by resource (instances, or storage in bytes).";
     TeamQuotaLimit = Gauge, "oast_team_quota_limit", ["team", "resource"],
         "Limit of a team's quota, by resource (instances, or storage in bytes).";
     TasksUnplaceable = Gauge, "oast_tasks_unplaceable", ["team"],
@@ -389,7 +389,7 @@ catalogue! {
     DeliveriesTotal = Counter, "oast_outbox_deliveries_total", ["kind", "result"],
         "Attempts to deliver statuses, checks, deployments and notifications, by result (delivered, failed, rejected, dropped).";
     OutboxMessages = Gauge, "oast_outbox_messages", ["team", "kind"],
-        "Statuses, checks, deployments and notifications that wait for delivery.";
+        "Statuses, checks, deployments and notifications waiting for delivery.";
     DeliveryProblems = Gauge, "oast_outbox_problems", ["team", "kind"],
         "Repositories and notification rules whose last delivery failed.";
     ExportRequests = Counter, "oast_export_requests_total", ["destination", "result"],

@@ -164,7 +164,7 @@ pub(crate) async fn register_app_webhook(
     let current = current.into_json()?;
     let url = text_at(&current, "/url");
     if !url.is_empty() && url != target.url {
-        let message = format!("the GitHub App's webhook has another URL: {fix}");
+        let message = format!("the GitHub App's webhook has a different URL: {fix}");
         return Err(GitHostError::permission(message));
     }
     let body = hook_config(target);

@@ -151,7 +151,7 @@ async fn an_app_names_its_missing_permission_and_keeps_another_services_webhook(
         ..target("third")
     };
     let error = client.register_webhook(&other).await.unwrap_err();
-    assert!(error.message.contains("another URL"), "{error}");
+    assert!(error.message.contains("a different URL"), "{error}");
     assert_eq!(bench.host.hooks()[0].secret, "second");
     bench.assert_no_violations();
 }

@@ -36,9 +36,9 @@ impl NoticeText {
         }
         match replaced {
             0 => {}
-            1 => lines.push("This message also stands for 1 earlier event.".to_owned()),
+            1 => lines.push("This message also covers 1 earlier event.".to_owned()),
             _ => lines.push(format!(
-                "This message also stands for {replaced} earlier events."
+                "This message also covers {replaced} earlier events."
             )),
         }
         let path = match (notice.rollout, &notice.fleet, notice.run) {

@@ -42,7 +42,7 @@ pub fn delivery_problems(ledger: &Ledger) -> Vec<DestinationProblem<'_>> {
         let (since, cause) = (problem.since, super::one_line(&problem.message));
         let text = match problem.failure {
             DeliveryFailure::Rejected => format!("the last of the {what} was rejected: {cause}"),
-            _ => format!("{what} fail since {since}, with {waiting} waiting: {cause}"),
+            _ => format!("{what} have been failing since {since}, with {waiting} waiting: {cause}"),
         };
         problems.push(DestinationProblem {
             destination,

@@ -39,7 +39,7 @@ pub fn describe_run(run: &ReportedRun) -> String {
     };
     let text = match run.state {
         ReportedState::AwaitingPermission => "Waiting for a team member's permission".to_owned(),
-        ReportedState::AwaitingApproval => format!("The {stage} waits for approval"),
+        ReportedState::AwaitingApproval => format!("The {stage} is waiting for approval"),
         ReportedState::Paused => format!("The {stage} is paused"),
         ReportedState::Running => match &run.stage {
             StageKind::Source => "Reading the pipeline".to_owned(),
@@ -81,7 +81,7 @@ pub fn describe_rollout(rollout: &ReportedRollout) -> String {
     let version = &rollout.version;
     match rollout.standing {
         RolloutStanding::Rolling => format!("Rolling out {version}"),
-        RolloutStanding::AwaitingApproval => format!("{version} waits for approval"),
+        RolloutStanding::AwaitingApproval => format!("{version} is waiting for approval"),
         RolloutStanding::Paused => format!("The rollout of {version} is paused"),
         RolloutStanding::RollingBack => format!("Rolling back {version}"),
         RolloutStanding::Succeeded => format!("The fleet runs {version}"),

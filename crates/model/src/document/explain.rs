@@ -7,10 +7,10 @@ impl DiagnosticCode {
     pub const fn explain(self) -> &'static str {
         match self {
             Self::Syntax => {
-                "The file is not YAML. The place is where reading stopped; the mistake is often a line above: a missing colon, quote or bracket, or a line that is indented by one space more or less than its neighbours."
+                "The file is not valid YAML. The position shows where parsing stopped, but the mistake is often on the line above: a missing colon, quote or bracket, or a line that is indented by one space more or less than its neighbors."
             }
             Self::Tab => {
-                "A line is indented with a tab, or with a character that looks like a space and is none. YAML allows only spaces there. Let the editor put two spaces for a tab in YAML files."
+                "A line is indented with a tab, or with a character that only looks like a space. YAML allows only spaces there. Set your editor to insert two spaces for a tab in YAML files."
             }
             Self::DuplicateKey => {
                 "The same key appears twice in one block, so one of the two values would be lost. Keep one."
@@ -22,13 +22,13 @@ impl DiagnosticCode {
                 "An alias (`*name`) refers to an anchor (`&name`) that is not defined before it, or appears inside the value that it refers to."
             }
             Self::Documents => {
-                "A file has to hold one document, or at least one for resources. Remove everything after `---`, or fill the empty file: `oast init` writes a starter pipeline."
+                "A file must contain one document, or at least one for resources. Remove everything after `---`, or fill the empty file: `oast init` writes a starter pipeline."
             }
             Self::Unreadable => {
                 "The file is missing, unreadable, or not UTF-8 or UTF-16 text. `oast init` writes a starter pipeline."
             }
             Self::UnknownKey => {
-                "There is no such key here. It is misspelt or in the wrong block. `oast schema` and editor completion show the valid keys."
+                "There is no such key here. It is misspelled or in the wrong block. `oast schema` and editor completion show the valid keys."
             }
             Self::MissingKey => "A required key is missing. Add it.",
             Self::WrongType => {
@@ -44,10 +44,10 @@ impl DiagnosticCode {
                 "The value is not one of the allowed choices. The message lists them, or the closest one."
             }
             Self::OutOfRange => {
-                "The number or time is outside of the limits that the message names."
+                "The number or duration is outside the limits that the message gives."
             }
             Self::Name => {
-                "Names are made of a-z, 0-9 and `-`, begin with a letter and are at most 63 characters long, because they become host names, labels and names of cloud resources."
+                "Names consist of a-z, 0-9 and `-`, begin with a letter and are at most 63 characters long, because they become host names, labels and names of cloud resources."
             }
             Self::Duration => {
                 "A duration needs a unit: `30s`, `10m`, `2h`, `7d`. `10 min` and `1.5h` are also accepted."
@@ -59,22 +59,22 @@ impl DiagnosticCode {
                 "The number of instances is a whole number (`2`) or a share of the fleet (`25%`)."
             }
             Self::Path => {
-                "A path cannot be used here. In the repository paths are relative and do not leave it; in the image they are absolute."
+                "A path cannot be used here. Paths in the repository must be relative and stay inside it. Paths in the image must be absolute."
             }
             Self::Glob => {
-                "A pattern cannot be read. `*` is anything but `/`, `**` any folders, `?` one character, `{a,b}` one of two."
+                "A pattern is invalid. `*` matches anything except `/`, `**` any directories, `?` one character, and `{a,b}` either alternative."
             }
             Self::Cron => {
-                "A schedule has five fields: minute, hour, day of the month, month, day of the week, as in `0 3 * * 1`. `@daily` and the like are read, too."
+                "A schedule has five fields: minute, hour, day of the month, month, day of the week, as in `0 3 * * 1`. Shorthands such as `@daily` are also accepted."
             }
             Self::Timezone => {
-                "A time zone is named as in the IANA database, such as `Europe/Berlin`. Short forms such as `CET` are not taken: they do not say when summer time begins."
+                "A time zone must have its name from the IANA database, such as `Europe/Berlin`. Short forms such as `CET` are rejected because they do not define daylight saving time."
             }
             Self::Address => {
-                "An address is wrong or incomplete. The message says what form it has."
+                "An address is invalid or incomplete. The message gives the expected form."
             }
             Self::Secret => {
-                "A secret is named, never written down. `oast secret set NAME --team TEAM` takes the value from standard input; the step says how it finds it."
+                "Refer to a secret by name, and never write its value in a file. `oast secret set NAME --team TEAM` reads the value from standard input, and the step declares how it receives it."
             }
             Self::Text => {
                 "The text has characters that are not allowed here, or is too long. The message says which."
@@ -83,16 +83,16 @@ impl DiagnosticCode {
                 "`${{ inputs.NAME }}` names an input that the pipeline does not declare. Declare it under `inputs:`, or correct the name."
             }
             Self::Expression => {
-                "The text between `${{` and `}}` is not a known expression. Only `inputs.NAME` is. A literal `${{` is written `$${{`."
+                "The text between `${{` and `}}` is not a known expression. Only `inputs.NAME` is supported. A literal `${{` is written `$${{`."
             }
             Self::InputNotHere => {
-                "An input cannot decide this: it has to be known before the inputs are, or must be the same for every run. Write the value itself."
+                "This value cannot depend on an input, because it is needed before the inputs are known or must be the same for every run. Write a literal value."
             }
             Self::InputInCommand => {
                 "An input is interpolated into a command, so anyone who starts a run could inject commands. Pass it to the step with `env:` and use the variable, in quotes."
             }
             Self::InputDeclaration => {
-                "The declaration of an input contradicts itself, such as a default that is none of its choices."
+                "The declaration of an input contradicts itself, such as a default that is not one of its choices."
             }
             Self::Contradiction => {
                 "Each value is valid on its own, but they conflict. The message names both."
@@ -104,7 +104,7 @@ impl DiagnosticCode {
                 "The Packer template uses an unsupported feature, such as a builder or provisioner that has no equivalent. `oast packer explain` shows what becomes of each part."
             }
             Self::PackerReference => {
-                "The Packer template names a variable, local or source that it does not have, or a file that is not there."
+                "The Packer template names a variable, local or source that it does not have, or a file that does not exist."
             }
             Self::PackerExpression => {
                 "An expression of the Packer template cannot be evaluated before the bake. The message says which part is missing."

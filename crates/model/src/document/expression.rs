@@ -56,7 +56,7 @@ pub(crate) fn pieces(text: &str) -> Result<Vec<TextPiece<'_>>, String> {
             .filter(|name| is_name(name))
             .ok_or_else(|| {
                 format!(
-                    "`{expression}` is not an input: only `{OPEN} inputs.NAME {CLOSE}` is known"
+                    "`{expression}` is not an input: only `{OPEN} inputs.NAME {CLOSE}` is supported"
                 )
             })?;
         pieces.push(TextPiece::Input(name));
@@ -87,7 +87,7 @@ pub fn check(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
     let pieces = match pieces(text) {
         Ok(pieces) => pieces,
         Err(reason) => {
-            let hint = format!("write `{ESCAPED}` for `{OPEN}` itself");
+            let hint = format!("write `{ESCAPED}` for a literal `{OPEN}`");
             reader.error_hint(DiagnosticCode::Expression, node.place, reason, hint);
             return;
         }
@@ -110,11 +110,11 @@ pub fn check(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
             }
             Some(InputUse::OutsideCommands) if reader.scope.in_command => {
                 let message = format!(
-                    "the text input `{name}` cannot stand in a command, where the shell would run what is in it"
+                    "the string input `{name}` cannot be used in a command, because the shell would execute its contents"
                 );
                 let variable = name.to_ascii_uppercase().replace('-', "_");
                 let hint = format!(
-                    "give it to the step before: `- env: {{ {variable}: \"{OPEN} inputs.{name} {CLOSE}\" }}`, and write \"${variable}\" here"
+                    "pass it in an earlier step: `- env: {{ {variable}: \"{OPEN} inputs.{name} {CLOSE}\" }}`, and write \"${variable}\" here"
                 );
                 reader.error_hint(DiagnosticCode::InputInCommand, node.place, message, hint);
             }

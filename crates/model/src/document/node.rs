@@ -76,9 +76,9 @@ impl YamlNode {
             YamlValue::Scalar { plain: true, text }
                 if matches!(text.as_str(), "true" | "false") =>
             {
-                "a truth value"
+                "a boolean"
             }
-            YamlValue::Scalar { .. } => "a text",
+            YamlValue::Scalar { .. } => "a string",
             YamlValue::List(_) => "a list",
             YamlValue::Map(_) => "a map",
             YamlValue::Binary(_) => "binary data",

@@ -227,7 +227,10 @@ impl DocumentReader {
         mut read: impl FnMut(&mut Self, &YamlKey, &YamlNode) -> Option<T>,
     ) -> Option<BTreeMap<String, T>> {
         let YamlValue::Map(entries) = &node.value else {
-            let message = format!("{what} is a map of names and values, found {}", node.kind());
+            let message = format!(
+                "{what} must be a map of names and values, found {}",
+                node.kind()
+            );
             self.error(DiagnosticCode::WrongType, node.place, message);
             return None;
         };
@@ -246,12 +249,11 @@ impl DocumentReader {
 
     /// Reads any scalar as a string. It may contain input references.
     pub fn text(&mut self, node: &YamlNode) -> Option<String> {
-        let text = self.scalar(node, "a text")?;
+        let text = self.scalar(node, "a string")?;
         expression::check(self, node, text);
         if in_curly_quotes(text) {
-            let message = "the curly quotes are a part of this text";
-            let hint =
-                "write straight ones (`\"`), or none, if they only mark where it begins and ends";
+            let message = "the curly quotes are part of this string";
+            let hint = "use straight quotes (`\"`), or none, if they only delimit the string";
             self.warn(DiagnosticCode::Text, node.place, message, hint);
         }
         Some(text.to_owned())
@@ -288,7 +290,7 @@ impl DocumentReader {
                     return;
                 };
                 let message = format!(
-                    "{c:?} (U+{:04X}) stands where {meant} was probably meant",
+                    "found {c:?} (U+{:04X}) where {meant} was probably intended",
                     u32::from(c)
                 );
                 let hint = "text from a web page or word processor often has such characters";
@@ -296,16 +298,19 @@ impl DocumentReader {
                 self.warn(DiagnosticCode::Text, place, message, hint);
             }
             TextRule::Source if text.contains('*') => {
-                let message = format!("`{}` is taken for a name, not a pattern", shorten(text));
+                let message = format!("`{}` is treated as a name, not a pattern", shorten(text));
                 self.warn(
                     DiagnosticCode::Path,
                     node.place,
                     message,
-                    "name the file or folder",
+                    "name the file or directory",
                 );
             }
             TextRule::Source | TextRule::SourceGlob if text.contains('\\') => {
-                let message = format!("`{}` is one name with a backslash in it", shorten(text));
+                let message = format!(
+                    "`{}` is a single name that contains a backslash",
+                    shorten(text)
+                );
                 let hint = format!("write `{}`", shorten(&text.replace('\\', "/")));
                 self.warn(DiagnosticCode::Path, node.place, message, hint);
             }
@@ -331,7 +336,7 @@ impl DocumentReader {
         let text = self.scalar(node, what)?;
         if expression::mentions(text) {
             let message = format!("{what} cannot depend on an input");
-            let hint = "it must be known before a run starts; inputs may stand in commands, env, paths, packages and addresses";
+            let hint = "it must be known before a run starts; inputs can be used in commands, env, paths, packages and addresses";
             self.error_hint(DiagnosticCode::InputNotHere, node.place, message, hint);
             return None;
         }
@@ -363,21 +368,21 @@ impl DocumentReader {
         let digits = text.strip_prefix('-').unwrap_or(text);
         if digits.len() > 18 && digits.bytes().all(|b| b.is_ascii_digit()) {
             let message = format!(
-                "{what} is between {least} and {most}, found {}",
+                "{what} must be between {least} and {most}, found {}",
                 shorten(text)
             );
             self.error(DiagnosticCode::OutOfRange, node.place, message);
             return None;
         }
         let Ok(number) = text.parse::<i64>() else {
-            let message = format!("{what} is a whole number, found `{}`", shorten(text));
+            let message = format!("{what} must be a whole number, found `{}`", shorten(text));
             self.error(DiagnosticCode::WrongType, node.place, message);
             return None;
         };
         match u32::try_from(number) {
             Ok(number) if (least..=most).contains(&number) => Some(number),
             _ => {
-                let message = format!("{what} is between {least} and {most}, found {number}");
+                let message = format!("{what} must be between {least} and {most}, found {number}");
                 self.error(DiagnosticCode::OutOfRange, node.place, message);
                 None
             }
@@ -429,7 +434,7 @@ impl DocumentReader {
             return Some(text);
         }
         let message = format!("`{text}` names team `{team}`, which this file does not belong to");
-        let hint = format!("a file names only what its own team has: write `{name}`");
+        let hint = format!("a file can refer only to its own team's resources: write `{name}`");
         self.error_hint(DiagnosticCode::Name, node.place, message, hint);
         None
     }
@@ -468,7 +473,7 @@ impl DocumentReader {
         if (least..=most).contains(&span) {
             return Some(span);
         }
-        let message = format!("{what} is between {least} and {most}, found {span}");
+        let message = format!("{what} must be between {least} and {most}, found {span}");
         self.error(DiagnosticCode::OutOfRange, node.place, message);
         None
     }

@@ -79,7 +79,7 @@ impl TextRule {
     /// Validates a string.
     pub fn validate(self, text: &str) -> RuleVerdict {
         if text.contains('\0') {
-            return Err("holds a NUL character".to_owned());
+            return Err("contains a NUL character".to_owned());
         }
         match self {
             Self::Source | Self::SourceGlob => source(text),
@@ -99,7 +99,7 @@ impl TextRule {
             Self::Unit => unit(text),
             Self::Command if text.trim().is_empty() => Err("is empty".to_owned()),
             Self::Command if text.len() > COMMAND_BYTES_MAX => Err(format!(
-                "has {} bytes, at most {COMMAND_BYTES_MAX} are taken: copy a script instead",
+                "has {} bytes, but the limit is {COMMAND_BYTES_MAX}: copy a script instead",
                 text.len()
             )),
             Self::Keys => crate::keystrokes::parse_keystrokes(text).map(drop),
@@ -122,10 +122,10 @@ fn source(text: &str) -> RuleVerdict {
         return Err("is empty: write `.` for the whole repository".to_owned());
     }
     if text.starts_with('/') {
-        return Err("is absolute: it is looked up from the top of the repository".to_owned());
+        return Err("is absolute, but must be relative to the repository's root".to_owned());
     }
     if text.split('/').any(|part| part == "..") {
-        return Err("leaves the repository by `..`".to_owned());
+        return Err("leaves the repository through `..`".to_owned());
     }
     Ok(())
 }
@@ -150,10 +150,10 @@ fn exclusion(text: &str) -> RuleVerdict {
 fn target(text: &str) -> RuleVerdict {
     length(text)?;
     if !text.starts_with('/') {
-        return Err("is not absolute: a path in the image starts with `/`".to_owned());
+        return Err("is not absolute: a path in the image must start with `/`".to_owned());
     }
     if text.split('/').any(|part| part == "..") {
-        return Err("has `..` in it".to_owned());
+        return Err("contains `..`".to_owned());
     }
     Ok(())
 }
@@ -178,7 +178,7 @@ fn package(text: &str) -> RuleVerdict {
 
 fn source_line(text: &str) -> RuleVerdict {
     if text.lines().count() > 1 {
-        return Err("has several lines: make each an item of its own".to_owned());
+        return Err("has several lines: make each a separate item".to_owned());
     }
     if text.starts_with("deb ") || text.starts_with("deb-src ") {
         return Ok(());
@@ -188,14 +188,14 @@ fn source_line(text: &str) -> RuleVerdict {
 
 fn address(text: &str, schemes: &[&str]) -> RuleVerdict {
     if text.chars().any(|c| c.is_whitespace() || c.is_control()) {
-        return Err("has a space in it".to_owned());
+        return Err("contains a space".to_owned());
     }
     let Some(rest) = schemes.iter().find_map(|scheme| text.strip_prefix(scheme)) else {
         return Err(format!("does not start with {}", schemes.join(" or ")));
     };
     let host = rest.split('/').next().unwrap_or_default();
     if host.contains('@') {
-        return Err("has credentials in it: make them a secret".to_owned());
+        return Err("contains credentials: store them in a secret".to_owned());
     }
     if rest.is_empty() || (host.is_empty() && !text.starts_with("file:")) {
         return Err("has no host".to_owned());
@@ -212,7 +212,7 @@ fn request(text: &str) -> RuleVerdict {
         .chars()
         .any(|c| c.is_whitespace() || c.is_control() || c == '#')
     {
-        return Err("has a space or `#` in it".to_owned());
+        return Err("contains a space or `#`".to_owned());
     }
     Ok(())
 }
@@ -261,7 +261,7 @@ pub fn unit_file(path: &str) -> RuleVerdict {
         return Ok(());
     }
     if !name.contains('.') {
-        return Err("has no ending that says what kind of unit it is, such as .service".to_owned());
+        return Err("has no unit type suffix, such as .service".to_owned());
     }
     unit(name)
 }
@@ -273,23 +273,27 @@ pub fn glob(text: &str) -> RuleVerdict {
         return Err("is empty".to_owned());
     }
     if text.starts_with('/') {
-        return Err("starts with `/`: it is matched from the top of the repository".to_owned());
+        return Err("starts with `/`, but must be relative to the repository's root".to_owned());
     }
     if text.starts_with('!') {
-        return Err("begins with `!`, and nothing can be taken out: name what counts".to_owned());
+        return Err(
+            "begins with `!`, but negation is not supported: list what should match".to_owned(),
+        );
     }
     if let Some(c) = text
         .chars()
         .find(|c| matches!(c, '[' | ']' | '{' | '}' | '!' | '\\') || c.is_control())
     {
-        return Err(format!("has {c:?} in it: a glob knows `*`, `**` and `?`"));
+        return Err(format!(
+            "contains {c:?}, but a glob supports only `*`, `**` and `?`"
+        ));
     }
     if text
         .split('/')
         .any(|part| part.contains("**") && part != "**")
     {
         return Err(
-            "has `**` beside other characters: it stands for whole parts, as in `web/**`"
+            "has `**` next to other characters: it must be a whole path component, as in `web/**`"
                 .to_owned(),
         );
     }
@@ -403,7 +407,7 @@ pub fn never_matches(
     pattern: &str,
     subject: PatternSubject,
 ) -> Option<(&'static str, &'static str)> {
-    const TOP: &str = "write it from the top of the repository, such as `web/**`";
+    const TOP: &str = "write it relative to the repository's root, such as `web/**`";
     const BRANCH: &str = "write the name of a branch, such as `main` or `release/*`";
     let mut parts = pattern.split('/');
     let why = match subject {
@@ -413,17 +417,17 @@ pub fn never_matches(
             return never_matches(name, PatternSubject::Branches);
         }
         PatternSubject::Paths if parts.clone().any(|part| part == "..") => {
-            "leads out of the repository"
+            "points outside the repository"
         }
         PatternSubject::Paths => match parts.next() {
-            Some(".git") => "is in .git, which no commit has",
-            Some("~") => "is in a home folder",
+            Some(".git") => "is in .git, which is not part of a commit",
+            Some("~") => "is in a home directory",
             Some(first) if first.ends_with(':') => "names a drive or a web address",
             _ => return None,
         },
         // The rules of `git check-ref-format`.
         PatternSubject::Branches if pattern.starts_with("refs/") => {
-            "is no branch, and only branches start runs"
+            "is not a branch, and only branches start runs"
         }
         PatternSubject::Branches => {
             let is_wrong = |c: char| c.is_whitespace() || c.is_control() || "~^:\\".contains(c);
@@ -432,14 +436,14 @@ pub fn never_matches(
             };
             if pattern.contains(' ') {
                 return Some((
-                    "has a space, which no branch can have",
+                    "contains a space, which branch names cannot contain",
                     "make each branch an item of the list: `[main, develop]`",
                 ));
             }
             if pattern.contains(is_wrong) {
-                "has a character that no branch can have"
+                "contains a character that branch names cannot contain"
             } else if pattern.contains("..") || pattern.contains("@{") || pattern == "@" {
-                "is a range or place of Git, not a branch"
+                "is a Git revision or range, not a branch"
             } else if parts.any(is_hidden) {
                 "has a dot or `.lock` where Git allows none in a branch"
             } else {
@@ -517,7 +521,10 @@ pub fn variable(text: &str) -> RuleVerdict {
     if first && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
         return Ok(());
     }
-    Err("is not a variable name: letters, digits and `_`, no digit first".to_owned())
+    Err(
+        "is not a variable name: use letters, digits and `_`, and do not start with a digit"
+            .to_owned(),
+    )
 }
 
 /// Whether a name looks as if its value should be a secret.

@@ -184,7 +184,7 @@ impl<'t> TreeBuilder<'t> {
                     // Count before copying, because only the limit bounds the size of the copies.
                     let Some(size) = self.anchors.get(&anchor).map(|(_, size)| *size) else {
                         let message =
-                            "an alias cannot stand inside the value that it names".to_owned();
+                            "an alias cannot appear inside the value that it refers to".to_owned();
                         self.error(DiagnosticCode::Alias, place, message, None);
                         return Err(ParseStop);
                     };
@@ -196,7 +196,7 @@ impl<'t> TreeBuilder<'t> {
                     documents += 1;
                     if documents == 2 && self.dialect.is_python() {
                         let message = format!(
-                            "a second document begins here, and {} reads one",
+                            "a second document begins here, and {} reads only one",
                             self.dialect.program()
                         );
                         let hint = "remove the line `---`".to_owned();
@@ -242,11 +242,11 @@ impl<'t> TreeBuilder<'t> {
         let odd = text[at..].chars().next();
         if let Some(odd) = odd.filter(|_| before.ends_with(['\n', '\r'])) {
             let message = format!(
-                "this line is read as one text, because it has {} (U+{:04X}) instead of a space",
+                "this line is read as one string, because it has {} (U+{:04X}) instead of a space",
                 blank_name(odd),
                 u32::from(odd)
             );
-            let hint = Some("replace it by a space, or quote the text".to_owned());
+            let hint = Some("replace it with a space, or quote the string".to_owned());
             self.report(
                 DiagnosticSeverity::Warning,
                 DiagnosticCode::Tab,
@@ -267,7 +267,10 @@ impl<'t> TreeBuilder<'t> {
         let Some((offset, c)) = found else {
             return Ok(());
         };
-        let message = format!("the character U+{:04X} cannot stand in YAML", u32::from(c));
+        let message = format!(
+            "the character U+{:04X} is not allowed in YAML",
+            u32::from(c)
+        );
         self.error(
             DiagnosticCode::Syntax,
             self.at(offset, c.len_utf8()),
@@ -344,7 +347,7 @@ impl<'t> TreeBuilder<'t> {
             return Ok(());
         }
         let message = format!(
-            "{} does not know the tag `{}`",
+            "{} does not support the tag `{}`",
             self.dialect.program(),
             super::reader::shorten(&written)
         );
@@ -352,7 +355,7 @@ impl<'t> TreeBuilder<'t> {
             self.error(DiagnosticCode::Syntax, place, message, None);
             return Err(ParseStop);
         }
-        let hint = "take it out: the value is read as it stands".to_owned();
+        let hint = "remove it: the value is read as written".to_owned();
         self.report(
             DiagnosticSeverity::Warning,
             DiagnosticCode::Syntax,
@@ -412,7 +415,7 @@ impl<'t> TreeBuilder<'t> {
             };
             for map in maps {
                 let YamlValue::Map(entries) = map.value else {
-                    let message = format!("`<<` merges maps, found {}", map.kind());
+                    let message = format!("`<<` can merge only maps, found {}", map.kind());
                     self.error(DiagnosticCode::Syntax, map.place, message, None);
                     return Err(ParseStop);
                 };
@@ -465,12 +468,12 @@ impl<'t> TreeBuilder<'t> {
             return Ok(());
         };
         let line = entries[first].0.place.line;
-        let message = format!("the key `{}` stands here a second time", key.text);
+        let message = format!("the key `{}` appears twice", key.text);
         let place = key.place;
         if self.dialect.is_python() {
             entries[first] = (key, node);
             let hint = format!(
-                "{} takes this one, not that of line {line}: keep one of the two",
+                "{} uses this one, not the one on line {line}: remove one of them",
                 self.dialect.program()
             );
             self.report(
@@ -481,7 +484,7 @@ impl<'t> TreeBuilder<'t> {
                 Some(hint),
             );
         } else {
-            let hint = format!("it was first given on line {line}: keep one of the two");
+            let hint = format!("it was first given on line {line}: remove one of them");
             self.error(DiagnosticCode::DuplicateKey, place, message, Some(hint));
         }
         Ok(())
@@ -494,8 +497,8 @@ impl<'t> TreeBuilder<'t> {
             // Two braces are a map within a map.
             let is_template = self.text[..at].ends_with('{') && self.text[at..].starts_with('{');
             let hint = is_template
-                .then(|| "a text that begins with `{{` needs quotes: \"{{ ... }}\"".to_owned());
-            let message = "a key must be a text".to_owned();
+                .then(|| "a string that begins with `{{` needs quotes: \"{{ ... }}\"".to_owned());
+            let message = "a key must be a string".to_owned();
             self.error(DiagnosticCode::Syntax, node.place, message, hint);
             return Err(ParseStop);
         };
@@ -542,9 +545,8 @@ impl<'t> TreeBuilder<'t> {
     fn count(&mut self, nodes: usize, place: TextSpan) -> Result<(), ParseStop> {
         self.nodes += nodes;
         if self.nodes > NODES_MAX {
-            let message = format!(
-                "the file has more than {NODES_MAX} values, aliases counted as what they stand for"
-            );
+            let message =
+                format!("the file has more than {NODES_MAX} values after expanding aliases");
             self.error(DiagnosticCode::TooLarge, place, message, None);
             return Err(ParseStop);
         }

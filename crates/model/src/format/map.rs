@@ -95,7 +95,10 @@ impl MapInfo {
             YamlValue::Map(entries) => entries.as_slice(),
             _ if self.nullable && node.is_null() => &[],
             _ => {
-                let message = format!("{what} is a map of keys and values, found {}", node.kind());
+                let message = format!(
+                    "{what} must be a map of keys and values, found {}",
+                    node.kind()
+                );
                 reader.error(DiagnosticCode::WrongType, node.place, message);
                 return None;
             }
@@ -237,7 +240,7 @@ impl<'r> MapReader<'r> {
             let first = *self.chosen.get_or_insert(key);
             if first != *key {
                 let message = format!(
-                    "{} is one thing: `{first}` is already there, so `{key}` cannot be",
+                    "{} can have only one kind: `{first}` cannot be combined with `{key}`",
                     self.what
                 );
                 let hint = "start a new item with `- `";
@@ -274,13 +277,13 @@ impl<'r> MapReader<'r> {
                     hint.to_owned()
                 }
                 (None, _) if key.text == "<<" => {
-                    "merge keys are not YAML 1.2: write the keys out".to_owned()
+                    "merge keys are not part of YAML 1.2: write out the keys".to_owned()
                 }
                 (None, Some(word)) => {
                     self.missing.retain(|key| *key != word);
                     format!("did you mean `{word}`?")
                 }
-                (None, None) => format!("it has {}", listed(&self.known)),
+                (None, None) => format!("the valid keys are {}", listed(&self.known)),
             };
             self.reader
                 .error_hint(DiagnosticCode::UnknownKey, key.place, message, hint);

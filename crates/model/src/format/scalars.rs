@@ -205,7 +205,7 @@ impl ValueFormat<CountOrPercent> for AmountFormat {
         let (Self::Any(what) | Self::Positive(what)) = self;
         let amount = reader.amount(node, what)?;
         if amount.is_zero() && matches!(self, Self::Positive(_)) {
-            let message = format!("{what} is at least 1");
+            let message = format!("{what} must be at least 1");
             reader.error(DiagnosticCode::OutOfRange, node.place, message);
             return None;
         }

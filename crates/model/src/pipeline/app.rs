@@ -65,7 +65,7 @@ pub struct AppSpec {
     /// Names of the variables and files that a fleet's `settings` must have. A rollout to a fleet
     /// that lacks one is refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(FixedText(read_need)).at_most(NEEDS_MAX, "`needs` has at most $MAX names"))]
+    #[key(ListOf(FixedText(read_need)).at_most(NEEDS_MAX, "`needs` can have at most $MAX names"))]
     #[since(Feature::AppServices)]
     pub needs: Vec<String>,
     /// Long-running processes by name. They start when the fleet's settings have arrived, and
@@ -118,10 +118,10 @@ impl AppSpec {
     schema = "AppService",
     check = check_service(command, unit, stage),
     check = check_args(command, stage, args),
-    if_text(DiagnosticCode::WrongType, "a service is a map of keys and values", "write `{ command: $TEXT }`"),
+    if_text(DiagnosticCode::WrongType, "a service must be a map of keys and values", "write `{ command: $TEXT }`"),
     hint("workdir user", "it belongs to `app`, beside `services`"),
     hint("env environment", "variables belong to each fleet's `settings.env`"),
-    hint("restart", "a service always restarts; a process that ends belongs into `commands`"),
+    hint("restart", "a service always restarts; a process that exits belongs in `commands`"),
     hint("port ports", "a fleet's `serve` names the port"),
     hint("image registry dockerfile", "it belongs to a stage in `bake.stages`; name that here with `stage`"),
     hint("entrypoint cmd", "`command` replaces ENTRYPOINT and CMD, and `args` replaces only CMD"),
@@ -199,7 +199,7 @@ impl AppService {
     check = check_command_args(command, stage, args),
     if_text(
         DiagnosticCode::WrongType,
-        "a command is a map of keys and values",
+        "a command must be a map of keys and values",
         "write `{ command: $TEXT }`"
     ),
     hint("cron schedule", "a fleet's `jobs` schedule a command"),
@@ -317,7 +317,7 @@ fn read_need(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             "remove it; every service receives OAST_FLEET, OAST_VERSION and OAST_COMMIT",
         )
     } else if reader.is_repeated(text) {
-        (format!("`{name}` is named twice"), "remove one")
+        (format!("`{name}` is listed twice"), "remove one")
     } else {
         return Some(text.to_owned());
     };
@@ -413,7 +413,7 @@ fn check_args(
     let message = if node.get("args").is_none() {
         return;
     } else if command.is_some() {
-        "`command` and `args` exclude each other"
+        "`command` and `args` are mutually exclusive"
     } else if stage.is_none() {
         "`args` needs `stage`"
     } else if args.is_empty() {
@@ -467,7 +467,7 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
         ("commands", app.commands.len()),
     ] {
         if count > ENTRIES_MAX {
-            let message = format!("`{key}` has at most {ENTRIES_MAX} entries, found {count}");
+            let message = format!("`{key}` can have at most {ENTRIES_MAX} entries, found {count}");
             reader.error(DiagnosticCode::OutOfRange, node.place_of(key), message);
         }
     }

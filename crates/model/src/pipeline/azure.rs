@@ -18,7 +18,7 @@ const AZURE_NAME: FixedText<String> = FixedText(read_azure_name);
 /// An Azure image: `id`, or the `publisher`, `offer` and `sku` of a Marketplace image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(
-    what = "an image of Azure",
+    what = "an Azure image",
     schema = "AzureImage",
     order = "publisher offer sku version id",
     extend = json!({ "minProperties": 1 }),
@@ -70,7 +70,7 @@ impl AzureImageId {
     /// Why `engine: disk` cannot start from a managed image, and the fix.
     pub const MANAGED_IMAGE_AS_DISK: (&'static str, &'static str) = (
         "`engine: disk` needs a disk of `bake.from.azure.id`, and Azure creates none from a managed image",
-        "name a gallery version of it (`az sig image-version create --managed-image`), or leave `engine` out",
+        "name a gallery version of it (`az sig image-version create --managed-image`), or remove `engine`",
     );
 
     /// Whether it names a managed image.
@@ -155,20 +155,20 @@ fn read_image_id(reader: &mut DocumentReader, node: &YamlNode) -> Option<String>
     if id.starts_with("/subscriptions/") || id.starts_with("/SharedGalleries/") {
         return Some(id.to_owned());
     }
-    let message = format!("`{}` is not the id of an image", shorten(id));
-    let hint = "it begins with `/subscriptions/`; `az sig image-version list` prints it";
+    let message = format!("`{}` is not an image ID", shorten(id));
+    let hint = "it must begin with `/subscriptions/`; `az sig image-version list` prints it";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
 
 /// Reads a VM size or a part of a Marketplace image's name.
 fn read_azure_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let text = reader.fixed(node, "a name of Azure")?;
+    let text = reader.fixed(node, "an Azure name")?;
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     if !text.is_empty() && text.bytes().all(good) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is no name that Azure has", shorten(text));
+    let message = format!("`{}` is not a valid Azure name", shorten(text));
     reader.error(DiagnosticCode::Text, node.place, message);
     None
 }
@@ -209,21 +209,20 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         }
         // The source of a template can be an Azure image.
         if bake.machine.is_some() && bake.packer.is_none() {
-            let message =
-                "`machine` is for `engine: azure-vm`; no machine is started for this bake";
+            let message = "`machine` is for `engine: azure-vm`; this bake starts no VM";
             reader.error(DiagnosticCode::Contradiction, place, message);
         }
         return;
     }
     if let BaseImage::Distribution { .. } | BaseImage::File(_) | BaseImage::Registry(_) = bake.from
     {
-        let message = format!("the engine `azure-vm` cannot begin with {}", bake.from);
-        let hint = "begin with an image that Azure has: `from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }`";
+        let message = format!("the engine `azure-vm` cannot start from {}", bake.from);
+        let hint = "start from an Azure image: `from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if bake.mirror.is_some() || !bake.sources.is_empty() {
         let message = "`mirror` and `sources` are for the engine `disk`";
-        let hint = "change the machine's own package sources in a `run` step";
+        let hint = "change the VM's package sources in a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     let os = match &bake.from {
@@ -257,14 +256,14 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
 fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str)> {
     if azure.os == OsFamily::Windows {
         return Some((
-            "the engine `disk` makes images of Linux",
-            "leave `engine` out: Windows is baked in a machine on Azure",
+            "the engine `disk` builds only Linux images",
+            "remove `engine`: Windows is baked in an Azure VM",
         ));
     }
     match &azure.image {
         AzureImageId::Market { version, .. } if version == "latest" => Some((
-            "the engine `disk` has to know which version it begins with",
-            "write `version: ...` (`az vm image list --all` prints them), or leave `engine` out",
+            "the engine `disk` needs an exact version of the base image",
+            "write `version: ...` (`az vm image list --all` prints them), or remove `engine`",
         )),
         _ => None,
     }
@@ -274,28 +273,27 @@ fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str
 fn unsupported_in_vm(action: &StepAction, os: OsFamily) -> Option<(&'static str, &'static str)> {
     match (action, os) {
         (StepAction::Ansible(_), _) => Some((
-            "playbooks are not played in machines on Azure",
-            "install Ansible by a `run` step and play them there with `--connection local`",
+            "`ansible` steps are not supported on Azure VMs",
+            "install Ansible in a `run` step, and run the playbook there with `--connection local`",
         )),
         (StepAction::Copy(copy), _) if matches!(copy.source, CopySource::Image { .. }) => Some((
-            "files of other images do not get to machines on Azure",
-            "copy them from the repository or by `url`",
+            "files from other images cannot be copied to Azure VMs",
+            "copy them from the repository or from a `url`",
         )),
         (
             StepAction::Packages(_) | StepAction::Systemd(_) | StepAction::User(_),
             OsFamily::Windows,
         ) => Some((
-            "Windows has no such thing",
+            "this step is not supported on Windows",
             "write a `run` step in PowerShell",
         )),
         (StepAction::Run(run), OsFamily::Windows) if !run.exec.is_empty() => Some((
             "`exec` is not available on Windows",
             "write a `command` in PowerShell",
         )),
-        (StepAction::Run(run), _) if !run.caches.is_empty() => Some((
-            "nothing is kept between machines on Azure",
-            "leave `caches` out",
-        )),
+        (StepAction::Run(run), _) if !run.caches.is_empty() => {
+            Some(("caches are not supported on Azure VMs", "remove `caches`"))
+        }
         _ => None,
     }
 }

@@ -35,7 +35,7 @@ const DISK_UNIT: u64 = 1 << 20;
     check = check_layers,
     check = check_kernel_arguments,
     hint("base image", "the key is `from`"),
-    hint("run copy", "it is a step: put it into `steps:` as `- run: ...`"),
+    hint("run copy", "it is a step: put it in `steps:` as `- run: ...`"),
 )]
 pub struct BakeSpec {
     /// Base system: a distribution release such as `debian-12`, another image, or a file built by
@@ -72,7 +72,7 @@ pub struct BakeSpec {
     pub env: BTreeMap<String, String>,
     /// Steps to apply to the base, in order. Each is cached as a layer and reused while unchanged.
     #[serde(default)]
-    #[key(ListOf(BakeStep::FORMAT).at_most(STEPS_MAX, "a bake has at most $MAX steps"))]
+    #[key(ListOf(BakeStep::FORMAT).at_most(STEPS_MAX, "a bake can have at most $MAX steps"))]
     pub steps: Vec<BakeStep>,
     /// Packer template in the repository. Its provisioners become steps that run before `steps`.
     ///
@@ -152,7 +152,7 @@ pub(super) fn check_base_packages(
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place_of("packages"),
-            "`packages` beside `from` are what a distribution's system is made with; this base is made already",
+            "`packages` beside `from` applies only when bootstrapping a distribution, and this base is already built",
             "make them the first step: `- packages: [...]`",
         );
     }
@@ -163,7 +163,7 @@ fn check_layers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpec) {
     if bake.engine == BakeEngine::Disk
         && let Some(why) = too_many_layers(bake.from.fewest_layers(), &bake.steps)
     {
-        let hint = "join commands that belong together into one step";
+        let hint = "combine related commands into one step";
         reader.error_hint(
             DiagnosticCode::OutOfRange,
             node.place_of("steps"),
@@ -196,7 +196,7 @@ fn default_engine(from: Option<&BaseImage>) -> BakeEngine {
 fn read_engine(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeEngine> {
     if node.scalar() == Some("azure-disk") {
         let message = "`azure-disk` is not an engine";
-        let hint = "write `engine: disk`: it reads the disk of an image that Azure has, and starts no machine";
+        let hint = "write `engine: disk`: it reads the disk of an Azure image, and starts no VM";
         reader.error_hint(DiagnosticCode::UnknownValue, node.place, message, hint);
         return None;
     }
@@ -315,12 +315,13 @@ fn check_kernel_arguments(reader: &mut DocumentReader, node: &YamlNode, bake: &B
 fn read_disk_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize> {
     let size = reader.size(node, "a disk's size")?;
     if !(DISK_MIN..=DISK_MAX).contains(&size) {
-        let message = format!("a disk is between {DISK_MIN} and {DISK_MAX}, found {size}");
+        let message =
+            format!("a disk's size must be between {DISK_MIN} and {DISK_MAX}, found {size}");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
         return None;
     }
     if !size.bytes().is_multiple_of(DISK_UNIT) {
-        let message = "a disk's size is a whole number of MiB";
+        let message = "a disk's size must be a whole number of MiB";
         reader.error(DiagnosticCode::Size, node.place, message);
         return None;
     }
@@ -351,7 +352,7 @@ pub fn too_many_layers(base: usize, steps: &[BakeStep]) -> Option<String> {
     let own = own.count();
     (base + own > LAYERS_MAX).then(|| {
         format!(
-            "the image would have {} layers, {base} of its base and {own} of the steps; it can have {LAYERS_MAX}",
+            "the image would have {} layers, {base} from its base and {own} from the steps; the limit is {LAYERS_MAX}",
             base + own
         )
     })

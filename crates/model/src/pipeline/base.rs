@@ -242,7 +242,7 @@ fn release_schema() -> JsonValue {
     hint("url path sha256", "it belongs inside: `rootfs: { url: https://..., sha256: ... }`"),
     hint(
         "raw vhd qcow2",
-        "write `disk: { path: ... }`: which of these it is, the file itself says"
+        "write `disk: { path: ... }`: the format is detected automatically"
     ),
 )]
 struct BaseKeys {
@@ -334,7 +334,7 @@ fn check_channel(
 ) {
     match (source, channel) {
         (Some("image"), None) => {
-            let message = "a base that is an image needs its channel";
+            let message = "a base image needs a channel";
             let hint = "add `channel: ...`, such as `channel: stable`";
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }

@@ -57,7 +57,7 @@ pub enum FilePlace {
     check = check_checksums(map.chosen),
     if_text(
         DiagnosticCode::WrongType,
-        "a base file is a map of keys and values",
+        "a base file must be a map of keys and values",
         "write `{ url: https://..., sha256: ... }`, or `{ path: ... }` for a file of the repository"
     ),
     hint("checksum hash digest", "the key is `sha256`"),
@@ -131,10 +131,10 @@ fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Optio
     let message = match (location, given.next(), given.next()) {
         (Some("url"), None, _) => return report_missing_checksum(reader, node),
         (Some("url"), _, Some(key)) => {
-            format!("`{key}` is one checksum too many: one says what the file must be")
+            format!("`{key}` is a second checksum: give only one")
         }
         (Some("path"), Some(key), _) => {
-            format!("`{key}` is for a `url`: a file of the repository is named by the commit")
+            format!("`{key}` is for a `url`: a file in the repository is pinned by the commit")
         }
         _ => return,
     };

@@ -23,7 +23,7 @@ pub fn parse(file: &str, text: &str) -> CheckedDocument<Pipeline> {
         }
         [document] => Pipeline::FORMAT.read(&mut reader, document),
         [document, second, ..] => {
-            let hint = "one file holds one pipeline; resources for `oast apply` stand in files of their own";
+            let hint = "a file can contain only one pipeline; put resources for `oast apply` in separate files";
             reader.error_hint(
                 DiagnosticCode::Documents,
                 second.place,

@@ -26,7 +26,7 @@ const DAYS_MAX: usize = 9 * 366;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
     /// Not five fields.
-    #[error("a calendar has five fields, minute hour day month weekday; this has {0}")]
+    #[error("a schedule needs five fields (minute hour day month weekday), found {0}")]
     Fields(usize),
     /// A field that cannot be read.
     #[error("the {field} `{text}` is not a number, range, list or step")]
@@ -37,7 +37,7 @@ pub enum CronError {
         text: String,
     },
     /// A number outside the field's range.
-    #[error("the {field} is between {least} and {most}, found {number}")]
+    #[error("the {field} must be between {least} and {most}, found {number}")]
     Range {
         /// The field's name.
         field: &'static str,
@@ -49,18 +49,18 @@ pub enum CronError {
         number: u32,
     },
     /// A date that never occurs.
-    #[error("it never comes true: no such month has such a day")]
+    #[error("it never matches: that day does not exist in that month")]
     Never,
     /// `@reboot`, or an unknown shortcut.
-    #[error("of such words there are @hourly, @daily, @weekly, @monthly and @yearly")]
+    #[error("the supported shorthands are @hourly, @daily, @weekly, @monthly and @yearly")]
     Word,
     /// Six or seven fields, as Quartz and Spring have them.
     #[error(
-        "it has {0} fields, and five are read: leave out the seconds in front and the year at the end; days of the week are sun-sat or 0-6"
+        "it has {0} fields instead of five: remove the leading seconds and the trailing year; days of the week are sun-sat or 0-6"
     )]
     Seconds(usize),
     /// `H`, the hashed time of Jenkins.
-    #[error("`H` lets Jenkins choose the {0}: write one, such as {1}")]
+    #[error("`H` lets Jenkins choose the {0}: write a value, such as {1}")]
     Hash(&'static str, u8),
     /// A descending range, such as `22-4`.
     #[error("the {field} `{from}-{to}` ends before it begins: write {from}-{most},{least}-{to}")]
@@ -559,16 +559,19 @@ mod tests {
         for (text, message) in [
             (
                 "0 3 * *",
-                "a calendar has five fields, minute hour day month weekday; this has 4",
+                "a schedule needs five fields (minute hour day month weekday), found 4",
             ),
-            ("60 3 * * *", "the minute is between 0 and 59, found 60"),
+            (
+                "60 3 * * *",
+                "the minute must be between 0 and 59, found 60",
+            ),
             (
                 "0 x * * *",
                 "the hour `x` is not a number, range, list or step",
             ),
             (
                 "0 3 0 * *",
-                "the day of the month is between 1 and 31, found 0",
+                "the day of the month must be between 1 and 31, found 0",
             ),
             (
                 "*/0 * * * *",
@@ -580,11 +583,11 @@ mod tests {
             ),
             (
                 "0 0 31 2 *",
-                "it never comes true: no such month has such a day",
+                "it never matches: that day does not exist in that month",
             ),
             (
                 "@daily",
-                "a calendar has five fields, minute hour day month weekday; this has 1",
+                "a schedule needs five fields (minute hour day month weekday), found 1",
             ),
         ] {
             assert_eq!(
@@ -620,10 +623,10 @@ mod tests {
     #[test]
     fn calendars_of_other_crons_that_mean_something_else_are_refused_with_what_to_write() {
         for (text, part) in [
-            ("H 3 * * *", "write one, such as 17"),
-            ("H/15 * * * *", "write one, such as 17"),
-            ("0 H(0-7) * * *", "the hour: write one, such as 3"),
-            ("0 0 3 * * *", "leave out the seconds"),
+            ("H 3 * * *", "write a value, such as 17"),
+            ("H/15 * * * *", "write a value, such as 17"),
+            ("0 H(0-7) * * *", "the hour: write a value, such as 3"),
+            ("0 0 3 * * *", "remove the leading seconds"),
             ("0 0 3 ? * MON 2027", "it has 7 fields"),
             ("0 22-4 * * *", "write 22-23,0-4"),
             ("@reboot", "@hourly"),

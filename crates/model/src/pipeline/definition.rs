@@ -37,12 +37,12 @@ const INPUTS_MAX: usize = 64;
     hint("services commands needs", "it belongs inside `app:`"),
     hint(
         "on trigger true",
-        "the key is `triggers`: tools of YAML 1.1 read `on` as the truth value true"
+        "the key is `triggers`: YAML 1.1 tools read `on` as the boolean true"
     ),
     hint("steps from packages", "it belongs inside `bake:`"),
-    hint("fleet strategy gates", "it belongs into an item of `rollout:`"),
+    hint("fleet strategy gates", "it belongs in an item of `rollout:`"),
     hint("group max cancelInProgress", "write `concurrency: { group: deploy-prod, max: 1 }`"),
-    hint("kind spec metadata", "a pipeline has no kind; resources are made by `oast apply -f`"),
+    hint("kind spec metadata", "a pipeline has no kind; resources are created with `oast apply -f`"),
 )]
 pub struct Pipeline {
     /// Version of the file format.
@@ -101,7 +101,7 @@ impl Pipeline {
 
 /// The version of a file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeyword)]
-#[keys(what = "a version of the format")]
+#[keys(what = "a format version")]
 pub enum ApiVersion {
     /// The first version.
     #[serde(rename = "oast/v1")]
@@ -141,7 +141,7 @@ fn read_inputs(
     let declared = reader.table(node, "`inputs`", |r, key, node| {
         if !expression::is_name(&key.text) {
             let message = format!(
-                "`{}` cannot name an input: letters, digits, `_` and `-`, a letter first",
+                "`{}` is not a valid input name: use letters, digits, `_` and `-`, starting with a letter",
                 key.text
             );
             r.error(DiagnosticCode::InputDeclaration, key.place, message);
@@ -160,7 +160,7 @@ fn read_inputs(
         reader.error(
             DiagnosticCode::OutOfRange,
             node.place,
-            format!("a pipeline has at most {INPUTS_MAX} inputs"),
+            format!("a pipeline can have at most {INPUTS_MAX} inputs"),
         );
     }
     Some(declared)
@@ -182,7 +182,7 @@ fn check_input(
 /// The type of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "a type of input")]
+#[keys(what = "an input type")]
 pub enum InputKind {
     /// Any text.
     String,
@@ -248,7 +248,7 @@ fn read_default(
                 kind.as_str(),
                 shorten(text)
             );
-            let hint = format!("it takes {}", inputs::wanted(kind));
+            let hint = format!("expected {}", inputs::wanted(kind));
             reader.error_hint(DiagnosticCode::InputDeclaration, node.place, message, hint);
             None
         }
@@ -282,12 +282,12 @@ pub struct PublishSpec {
     pub keep: Option<u32>,
 }
 
-const REGION: NameFormat = NameFormat("a region, as its provider writes it");
+const REGION: NameFormat = NameFormat("a region name");
 
 fn read_region(reader: &mut DocumentReader, node: &YamlNode) -> Option<RegionName> {
     let region: RegionName = REGION.read(reader, node)?;
     if reader.is_repeated(region.as_str()) {
-        let message = format!("the region `{region}` is named twice");
+        let message = format!("the region `{region}` is listed twice");
         reader.error(DiagnosticCode::Contradiction, node.place, message);
         return None;
     }
@@ -302,7 +302,7 @@ fn read_region(reader: &mut DocumentReader, node: &YamlNode) -> Option<RegionNam
     check = check_concurrency(max, cancel_in_progress),
     if_text(
         DiagnosticCode::WrongType,
-        "a concurrency group is a map with the key `group`",
+        "a concurrency group must be a map with the key `group`",
         "write `concurrency: { group: $TEXT }`"
     ),
 )]
@@ -311,7 +311,7 @@ pub struct ConcurrencySpec {
     #[key(CustomFormat { read: read_group, print: |name| json!(name), schema: name_schema })]
     pub group: String,
     /// Maximum number of active runs in the group.
-    #[key(NumberIn("the number of runs side by side", 1, 1_000), default = 1)]
+    #[key(NumberIn("the number of concurrent runs", 1, 1_000), default = 1)]
     pub max: u32,
     /// Whether a new run cancels older runs instead of waiting for them. A run that is rolling out
     /// is not cancelled.
@@ -331,8 +331,8 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 
 fn check_concurrency(reader: &mut DocumentReader, node: &YamlNode, max: &u32, cancels: &bool) {
     if *cancels && *max > 1 {
-        let message = "`cancelInProgress` ends every older run, so `max` above 1 has no meaning";
-        let hint = "leave `max` out, or let runs wait";
+        let message = "`cancelInProgress` cancels every older run, so `max` above 1 has no effect";
+        let hint = "remove `max`, or let runs wait";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
 }
@@ -345,8 +345,8 @@ fn check_concurrency(reader: &mut DocumentReader, node: &YamlNode, max: &u32, ca
     what = "a reference to a secret",
     if_text(
         DiagnosticCode::Secret,
-        "a secret is named here, never written",
-        "write `{ secret: NAME }`, and set the value by `oast secret set NAME --team TEAM`"
+        "expected the name of a secret, not its value",
+        "write `{ secret: NAME }`, and set the value with `oast secret set NAME --team TEAM`"
     )
 )]
 pub struct SecretRef {

@@ -146,7 +146,7 @@ fn check_bases(
         }
         if let Some(key) = base.machine_key() {
             let message = format!("a stage cannot start from `{key}`");
-            let hint = "bake that base in a pipeline of its own, and name its `image` here";
+            let hint = "bake that base in a separate pipeline, and name its `image` here";
             reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
         }
     }
@@ -304,7 +304,7 @@ mod tests {
             ),
             (
                 "{ dockerfile: { bases: { a: { stage: web } } } }",
-                "needs itself",
+                "depends on itself",
             ),
             (
                 "{ dockerfile: { bases: { a: scratch }, contexts: { a: b } } }",

@@ -91,7 +91,7 @@ pub struct MetricGate {
     /// Time that the value must stay within the limits. Default: a single sample.
     #[serde(default)]
     #[key(
-        DurationIn("the time that a gate must be good", NO_TIME, SOAK_MAX),
+        DurationIn("the time for which a gate must pass", NO_TIME, SOAK_MAX),
         name = "for",
         default
     )]
@@ -163,7 +163,7 @@ fn read_workspace(reader: &mut DocumentReader, node: &YamlNode) -> Option<String
         return Some(text.to_owned());
     }
     let hint = "`az monitor log-analytics workspace show --query customerId` prints it";
-    let message = "a workspace is named by its id, 32 hexadecimal digits";
+    let message = "a workspace must be given as its ID of 32 hexadecimal digits";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -184,7 +184,7 @@ pub struct LogErrorsGate {
     pub workspace: Option<String>,
     /// Time for which each instance of the batch must have sent heartbeats.
     #[key(
-        DurationIn("the time that logs are compared", TimeSpan::from_secs(60), SOAK_MAX),
+        DurationIn("the period over which logs are compared", TimeSpan::from_secs(60), SOAK_MAX),
         name = "for",
         default = TimeSpan::from_secs(5 * 60)
     )]
@@ -225,7 +225,7 @@ fn read_at_least(
 ) -> Option<Decimal> {
     let number = read_decimal(reader, node)?;
     if number.value() < least {
-        let message = format!("`{key}` is at least {least}, found {}", number.0);
+        let message = format!("`{key}` must be at least {least}, found {}", number.0);
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
     Some(number)
@@ -264,7 +264,7 @@ pub struct CompareGate {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(
         DurationIn(
-            "the time that releases are compared",
+            "the period over which releases are compared",
             TimeSpan::from_secs(5),
             SOAK_MAX
         ),
@@ -336,8 +336,8 @@ fn check_comparison(reader: &mut DocumentReader, node: &YamlNode, gate: &Compare
 fn read_compared_query(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let query = reader.ruled(node, TextRule::Query)?;
     if !query.contains(INSTANCE_ADDRESSES) && has_no_names(&query) {
-        let message = "the query asks the same of old and new instances";
-        let hint = "write `instance=~\"$instances\"`: it stands for the addresses of one side";
+        let message = "the query does not distinguish between old and new instances";
+        let hint = "write `instance=~\"$instances\"`: it expands to the addresses of the old or the new instances";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     Some(query)
@@ -346,8 +346,8 @@ fn read_compared_query(reader: &mut DocumentReader, node: &YamlNode) -> Option<S
 fn read_error_rate(reader: &mut DocumentReader, node: &YamlNode) -> Option<Decimal> {
     let rate = read_decimal(reader, node)?;
     if !(rate.value() > 0.0 && rate.value() < 1.0) {
-        let message = format!("a share of errors is between 0 and 1, found {}", rate.0);
-        let hint = "0.001 is one of 1000";
+        let message = format!("an error rate must be between 0 and 1, found {}", rate.0);
+        let hint = "0.001 means 1 in 1000";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }
     Some(rate)
@@ -370,7 +370,7 @@ pub struct WebhookGate {
 #[keys(what = "an approval", schema = "ApprovalGate", nullable)]
 pub struct ApprovalGate {
     /// Number of different people who must approve.
-    #[key(NumberIn("the number of people", 1, 10), default = 1)]
+    #[key(NumberIn("the number of approvers", 1, 10), default = 1)]
     pub people: u32,
     /// Whether the person who requested the rollout or made the change can approve it.
     ///
@@ -389,7 +389,7 @@ pub struct ApprovalGate {
 /// When a rollout waits for an approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "a time for an approval")]
+#[keys(what = "the time of an approval")]
 pub enum ApprovalTime {
     /// After the first batch has passed. Every version treats an approval this way.
     #[default]

@@ -24,7 +24,7 @@ pub(super) const REQUEST_DURATION: DurationIn = DurationIn(
     TimeSpan::from_millis(1),
     TimeSpan::from_secs(60),
 );
-const NO_URL_HINT: &str = "each instance is asked at its own address: give `path`, and `port`, `host` or `https` if need be";
+const NO_URL_HINT: &str = "each instance is probed at its own address: give `path`, and `port`, `host` or `https` if needed";
 
 /// A test that the image must pass. Set exactly one key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -57,7 +57,7 @@ impl TestSpec {
 
 pub(super) fn read_test(reader: &mut DocumentReader, node: &YamlNode) -> Option<TestSpec> {
     if node.scalar() == Some("static") {
-        let message = "a test is a map of keys and values";
+        let message = "a test must be a map of keys and values";
         reader.error_hint(
             DiagnosticCode::WrongType,
             node.place,
@@ -86,7 +86,7 @@ pub struct StaticTest {}
     schema = "ScanTest",
     hint(
         "scanner tool run",
-        "the scanner is in an image of the team: name it by `image` and `channel`, and give its `command`"
+        "the scanner is in an image of the team: name it with `image` and `channel`, and give its `command`"
     )
 )]
 pub struct ScanTest {
@@ -143,7 +143,7 @@ pub struct BootTest {
     pub timeout: TimeSpan,
     /// Checks to run, in order, except that `closed` checks run last.
     #[serde(default)]
-    #[key(ListOf(ImageCheck::FORMAT).at_most(100, "a test has at most $MAX checks"))]
+    #[key(ListOf(ImageCheck::FORMAT).at_most(100, "a test can have at most $MAX checks"))]
     pub checks: Vec<ImageCheck>,
     /// Units that may fail without failing the test, such as one that needs a database.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -185,12 +185,12 @@ fn read_boot_place(
     let place = BootIn::FORMAT.read(reader, node)?;
     let (message, hint) = match place {
         BootIn::Namespaces if secure_boot => (
-            "`secureBoot` is a matter of firmware, which namespaces have none of",
-            "write `in: vm`, or leave `in` out",
+            "`secureBoot` needs firmware, which namespaces do not have",
+            "write `in: vm`, or remove `in`",
         ),
         BootIn::Azure if secure_boot => (
-            "on Azure the gallery's definition decides about Secure Boot",
-            "try it beforehand: `- boot: { in: vm, secureBoot: true }`",
+            "on Azure, the gallery's image definition controls Secure Boot",
+            "test it beforehand: `- boot: { in: vm, secureBoot: true }`",
         ),
         _ => return Some(place),
     };

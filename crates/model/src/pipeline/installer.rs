@@ -46,7 +46,7 @@ pub struct IsoInstallation {
     #[key(ListOf(TextRule::Keys))]
     pub keys: Vec<String>,
     /// Delay between the start of the VM and the first keystroke.
-    #[key(DurationIn("the wait for a key", NO_TIME, WAIT_MAX), default = INSTALLER_WAIT)]
+    #[key(DurationIn("the delay before the first keystroke", NO_TIME, WAIT_MAX), default = INSTALLER_WAIT)]
     pub wait: TimeSpan,
     /// Repository directory that is served to the VM at `http://10.0.2.2:8000`.
     #[serde(default)]
@@ -92,19 +92,19 @@ fn read_label(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.bytes().all(allowed) && (1..=LABEL_MAX).contains(&text.len()) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is no label of a disk", shorten(text));
-    let hint = format!("at most {LABEL_MAX} letters and digits, such as `cidata`");
+    let message = format!("`{}` is not a valid disk label", shorten(text));
+    let hint = format!("use at most {LABEL_MAX} letters and digits, such as `cidata`");
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
 
 fn read_memory(reader: &mut DocumentReader, node: &YamlNode) -> Option<ByteSize> {
-    let size = reader.size(node, "a machine's memory")?;
+    let size = reader.size(node, "a VM's memory")?;
     if (MEMORY_MIN..=MEMORY_MAX).contains(&size) {
         return Some(size);
     }
     let message =
-        format!("a machine's memory is between {MEMORY_MIN} and {MEMORY_MAX}, found {size}");
+        format!("a VM's memory must be between {MEMORY_MIN} and {MEMORY_MAX}, found {size}");
     reader.error(DiagnosticCode::OutOfRange, node.place, message);
     None
 }

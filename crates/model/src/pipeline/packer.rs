@@ -28,7 +28,7 @@ const VARS: TableOf<PackerValueFormat> = TableOf("`vars`", PackerValueFormat, an
     schema = "Packer",
     if_text(
         DiagnosticCode::WrongType,
-        "`packer` is a map with the key `template`",
+        "`packer` must be a map with the key `template`",
         "write `packer: { template: $TEXT }`"
     ),
     hint("var variables", "the key is `vars`"),
@@ -96,7 +96,7 @@ fn read_vars(
 ) -> Option<BTreeMap<String, PackerValue>> {
     let vars = VARS.read(reader, node)?;
     if vars.len() > VALUES_MAX {
-        let message = format!("at most {VALUES_MAX} variables can stand here");
+        let message = format!("at most {VALUES_MAX} variables are allowed here");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
     Some(vars)
@@ -118,7 +118,7 @@ pub enum PackerValue {
     what = "the value of a variable",
     schema = "PackerValue",
     extend = json!({ "type": ["string", "number", "boolean", "object"] }),
-    hint("*", "an object is written as Packer's command line has it: `'{ a = 1 }'`"),
+    hint("*", "write an object as on Packer's command line: `'{ a = 1 }'`"),
 )]
 struct SecretVariable {
     /// Name of a team secret. Only scripts receive its value.
@@ -134,8 +134,8 @@ impl ValueFormat<PackerValue> for PackerValueFormat {
         match &node.value {
             YamlValue::Scalar { .. } => reader.text(node).map(PackerValue::Text),
             YamlValue::List(_) => {
-                let message = "the value of a variable is a text, found a list";
-                let hint = "write it as Packer's command line has it: `'[\"a\", \"b\"]'`";
+                let message = "the value of a variable must be a string, found a list";
+                let hint = "write it as on Packer's command line: `'[\"a\", \"b\"]'`";
                 reader.error_hint(DiagnosticCode::WrongType, node.place, message, hint);
                 None
             }

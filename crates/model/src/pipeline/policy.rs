@@ -21,7 +21,7 @@ const POLICY_NAME: CustomFormat<String> = CustomFormat {
 };
 const POLICY_STEPS: BoundedList<ReadWith<MapFormat<BakeStep>, BakeStep>> =
     ListOf(ReadWith(BakeStep::FORMAT, read_step))
-        .at_most(STEPS_MAX, "a policy has at most $MAX steps");
+        .at_most(STEPS_MAX, "a policy can have at most $MAX steps");
 
 /// Steps that are added to many pipelines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -56,7 +56,7 @@ impl PipelinePolicy {
     what = "a policy",
     hint(
         "steps",
-        "name the place: `before` or `after` the pipeline's own steps"
+        "specify the position: `before` or `after` the pipeline's own steps"
     )
 )]
 pub(super) struct PolicyDocument {
@@ -83,13 +83,13 @@ impl PolicyDocument {
 fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
     let step = BakeStep::FORMAT.read(reader, node)?;
     if step.action.is_setting() {
-        let message = format!("a policy sets no `{}`", step.action.key());
-        let hint = "it would not reach another step: put it into the command";
+        let message = format!("a policy cannot set `{}`", step.action.key());
+        let hint = "it would not apply to other steps: put it in the command";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     if let Some(path) = step.action.sources().first() {
         let message = format!("a policy has no repository, so there is no {path}");
-        let hint = "write the command into the policy, or copy from a `url`";
+        let hint = "write the command in the policy, or copy from a `url`";
         reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     }
     if let Some(stage) = step.action.stages().first() {
@@ -101,7 +101,7 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
         reader.error(
             DiagnosticCode::Secret,
             node.place,
-            "a step of a policy gets no secrets: they are a team's",
+            "a policy's steps cannot receive secrets, which belong to teams",
         );
     }
     Some(step)

@@ -84,7 +84,7 @@ impl ValueFormat<RegistryImage> for RegistryImageFormat {
     schema = "RegistryLogin",
     if_text(
         DiagnosticCode::WrongType,
-        "a registry's login is a map of keys and values",
+        "a registry's login must be a map of keys and values",
         "write `{ secret: NAME }`"
     ),
     hint(

@@ -66,14 +66,14 @@ fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     let (problem, hint) = if name.is_empty() || !name.bytes().all(is_token) {
         ("is not a header name", "write it as `X-Forwarded-Proto`")
     } else if name == "host" {
-        ("has a key of its own", "write `host:` beside `headers`")
+        ("has its own key", "write `host:` beside `headers`")
     } else if RESERVED_HEADERS.contains(&name.as_str()) {
         ("is set by the probe", "remove it")
     } else {
         let is_login = name.ends_with("authorization") || name == "cookie";
         if is_login || looks_secret(&name.replace('-', "_")) {
             let message = format!("everyone who can read this file sees the value of `{shown}`");
-            let hint = "use a credential that opens only this path";
+            let hint = "use a credential that grants access only to this path";
             reader.warn(DiagnosticCode::Secret, key.place, message, hint);
         }
         return;
@@ -143,7 +143,7 @@ mod tests {
             ("host: 'https://shop.test/'", "is not a host name"),
             ("host: 'shop.test:http'", "is not a host name"),
             ("headers: { 'A B': c }", "is not a header name"),
-            ("headers: { Host: shop.test }", "has a key of its own"),
+            ("headers: { Host: shop.test }", "has its own key"),
             ("headers: { Connection: upgrade }", "is set by the probe"),
             ("headers: { A: \"b\\r\\nC: d\" }", "control character"),
         ] {

@@ -38,7 +38,7 @@ pub struct RolloutSpec {
     pub strategy: RolloutStrategy,
     /// Conditions that must pass before the next batch starts.
     #[serde(default)]
-    #[key(ListOf(RolloutGate::FORMAT).at_most(100, "a rollout has at most $MAX gates"))]
+    #[key(ListOf(RolloutGate::FORMAT).at_most(100, "a rollout can have at most $MAX gates"))]
     pub gates: Vec<RolloutGate>,
     /// Action when a gate fails or an instance does not become healthy: roll back, or pause until
     /// an operator decides. Ignored if the fleet has its own `rollout` policy.
@@ -72,7 +72,7 @@ pub(super) fn check_parallel(
 fn read_fleet(reader: &mut DocumentReader, node: &YamlNode) -> Option<FleetName> {
     let fleet: FleetName = FLEET_NAME.read(reader, node)?;
     if reader.is_repeated(fleet.as_str()) {
-        let message = format!("the fleet `{fleet}` gets the image twice");
+        let message = format!("the fleet `{fleet}` is listed twice");
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
     Some(fleet)
@@ -81,7 +81,7 @@ fn read_fleet(reader: &mut DocumentReader, node: &YamlNode) -> Option<FleetName>
 /// The action when a gate fails or an instance does not become healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "an answer to a failure")]
+#[keys(what = "a failure action")]
 pub enum OnFailure {
     /// Returns all replaced instances to the previous version.
     #[default]
@@ -134,13 +134,13 @@ pub struct RolloutStrategy {
     pub healthy_deadline: TimeSpan,
     /// Canary steps that each wave completes before it continues with `batch`. Replaces `canary`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(CanaryStep::FORMAT).at_most(STAGES_MAX, "a strategy has at most $MAX steps"))]
+    #[key(ListOf(CanaryStep::FORMAT).at_most(STAGES_MAX, "a strategy can have at most $MAX steps"))]
     #[since(Feature::RolloutSteering)]
     pub steps: Vec<CanaryStep>,
     /// Order in which regions, zones or scale sets are updated. Instances in no wave come last.
     /// Default: a single wave.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(RolloutWave::FORMAT).at_most(STAGES_MAX, "a strategy has at most $MAX waves"))]
+    #[key(ListOf(RolloutWave::FORMAT).at_most(STAGES_MAX, "a strategy can have at most $MAX waves"))]
     #[since(Feature::RolloutSteering)]
     pub waves: Vec<RolloutWave>,
     /// Whether to create a second set of instances and switch all traffic to it. The old set
@@ -179,22 +179,22 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
     let place_of = |key| node.get(key).map(|value| value.place);
     if strategy.max_unavailable.is_zero() && strategy.max_surge.is_zero() && !strategy.blue_green {
         let message =
-            "with `maxUnavailable: 0` and no extra instances no instance can ever be replaced";
+            "with `maxUnavailable: 0` and no extra instances, no instance can ever be replaced";
         reader.error_hint(
             DiagnosticCode::Contradiction,
             node.place,
             message,
-            "write `maxSurge: 1`, or let `maxUnavailable` be at least 1",
+            "write `maxSurge: 1`, or set `maxUnavailable` to at least 1",
         );
     }
     if let (Some(place), false) = (place_of("canary"), strategy.steps.is_empty()) {
-        let message = "`canary` and `steps` say the same in two ways";
+        let message = "`canary` and `steps` are mutually exclusive";
         let hint = "write the canary as the first of `steps`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if let (Some(place), true) = (place_of("waves"), strategy.blue_green) {
         let message = "a blue/green rollout replaces the fleet as a whole, not in waves";
-        let hint = "leave `waves` or `blueGreen` out";
+        let hint = "remove `waves` or `blueGreen`";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if let (Some(place), Some(deadline)) =
@@ -202,10 +202,10 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
         && deadline < strategy.healthy_deadline
     {
         let message = format!(
-            "the rollout would be given up after {deadline}, while an instance may take {} to become healthy",
+            "the rollout would time out after {deadline}, but an instance may take {} to become healthy",
             strategy.healthy_deadline
         );
-        let hint = format!("let it be at least {}", strategy.healthy_deadline);
+        let hint = format!("set it to at least {}", strategy.healthy_deadline);
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
     if let (CountOrPercent::Count(canary), CountOrPercent::Count(batch)) =
@@ -213,7 +213,7 @@ fn check_strategy(reader: &mut DocumentReader, node: &YamlNode, strategy: &Rollo
         && canary > batch
     {
         let message = format!("the canary ({canary}) is larger than each batch after it ({batch})");
-        let hint = "a canary is the smallest risk: make it smaller, or the batch larger";
+        let hint = "a canary should be the smallest batch: make it smaller, or make `batch` larger";
         reader.warn(DiagnosticCode::Contradiction, node.place, message, hint);
     }
 }
@@ -243,8 +243,8 @@ fn read_step_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<CountO
         _ => true,
     };
     if !grows {
-        let message = format!("after the step before it as many run the new version as {amount}");
-        let hint = "a step says how many run it afterwards, not how many more";
+        let message = format!("{amount} does not add any instances to those of the previous step");
+        let hint = "a step gives the total number of updated instances, not an increment";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     Some(amount)

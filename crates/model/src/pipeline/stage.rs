@@ -30,7 +30,7 @@ pub(crate) const STAGE_NAME: FixedText<StageName> =
     check = check_dockerfile_stage,
     check = check_stage_layers(from, steps),
     hint("base image", "the key is `from`"),
-    hint("run copy workdir user", "it is a step: put it into `steps:` as `- run: ...`"),
+    hint("run copy workdir user", "it is a step: put it in `steps:` as `- run: ...`"),
     hint("needs dependsOn", "a stage waits for the stages that it starts from or copies from"),
     hint("arch mirror sources engine disk", "it belongs to `bake`, beside `stages`"),
 )]
@@ -56,7 +56,7 @@ pub struct BuildStage {
     pub env: BTreeMap<String, String>,
     /// Steps to apply to the base, in order. Each is cached as a layer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(BakeStep::FORMAT).at_most(STEPS_MAX, "a stage has at most $MAX steps"))]
+    #[key(ListOf(BakeStep::FORMAT).at_most(STEPS_MAX, "a stage can have at most $MAX steps"))]
     #[since(Feature::BuildStages)]
     pub steps: Vec<BakeStep>,
     /// Dockerfile that builds the stage, as a path or a map of options. The stage's own `env` and
@@ -170,7 +170,7 @@ impl ValueFormat<Vec<BuildStage>> for StagesFormat {
             Some(())
         })?;
         if stages.len() > STAGES_MAX {
-            let message = format!("a bake has at most {STAGES_MAX} stages");
+            let message = format!("a bake can have at most {STAGES_MAX} stages");
             reader.error(DiagnosticCode::OutOfRange, node.place, message);
             return None;
         }
@@ -225,8 +225,8 @@ fn report_cycle(reader: &mut DocumentReader, stages: &YamlNode, cycle: &[StageNa
         .and_then(|stage| place_of_use(stage, second));
     let (message, hint) = match cycle {
         [_] => (
-            format!("stage `{first}` needs itself"),
-            "name another stage; a step already sees the files of its own",
+            format!("stage `{first}` depends on itself"),
+            "name another stage; a step already sees the files of its own stage",
         ),
         _ => (
             format!("the stages form a cycle: {} -> {first}", cycle.join(" -> ")),
@@ -276,7 +276,8 @@ pub(super) fn check_stage_names(
     }
     let all = stages.iter().map(|stage| stage.steps.len());
     if !stages.is_empty() && all.sum::<usize>() + steps.len() > STEPS_MAX {
-        let message = format!("a bake has at most {STEPS_MAX} steps, with those of its stages");
+        let message =
+            format!("a bake can have at most {STEPS_MAX} steps, including those of its stages");
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
 }
@@ -285,7 +286,7 @@ pub(super) fn check_stage_names(
 pub(super) fn check_image_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseImage) {
     if matches!(from, BaseImage::Stage(_) | BaseImage::Scratch) {
         let message = format!("an image cannot start from {from}, which has no kernel or init");
-        let hint = "write `from: debian-13`, and take the results with `copy: { stage: NAME, from: PATH, to: PATH }`";
+        let hint = "write `from: debian-13`, and copy the results with `copy: { stage: NAME, from: PATH, to: PATH }`";
         let place = node.place_of("from");
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -297,7 +298,7 @@ fn check_stage_base(reader: &mut DocumentReader, node: &YamlNode, from: &BaseIma
         return;
     };
     let message = format!("a stage cannot start from `{key}`");
-    let hint = "bake that base in a pipeline of its own, and write `from: { image: NAME, channel: CHANNEL }`";
+    let hint = "bake that base in a separate pipeline, and write `from: { image: NAME, channel: CHANNEL }`";
     let place = node.place_of("from");
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
 }
@@ -325,7 +326,7 @@ fn check_stage_layers(
     steps: &[BakeStep],
 ) {
     if let Some(why) = too_many_layers(from.fewest_layers(), steps) {
-        let hint = "join commands that belong together into one step";
+        let hint = "combine related commands into one step";
         let place = node.place_of("steps");
         reader.error_hint(DiagnosticCode::OutOfRange, place, why, hint);
     }

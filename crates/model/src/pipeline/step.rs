@@ -43,7 +43,7 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     order = "name run secrets allowSecretsInImage always",
     extend = merged(key_count(1, 5), exclusive_actions()),
     check = check_options(action, always, allow_secrets_in_image),
-    if_text(DiagnosticCode::WrongType, "a step is a map of keys and values", "write `- run: $TEXT`"),
+    if_text(DiagnosticCode::WrongType, "a step must be a map of keys and values", "write `- run: $TEXT`"),
     hint(
         "timeout shell retries network script caches",
         "it belongs inside: `run: { command: \"...\", timeout: 5m }`"
@@ -54,7 +54,7 @@ pub(super) const VARIABLES: TableOf<ReadWith<TextRule, String>> =
     ),
     hint("enable disable mask", "it belongs inside: `systemd: { enable: [nginx.service] }`"),
     hint("playbook", "it belongs inside: `ansible: { playbook: site.yml }`"),
-    hint("uses", "there are no actions to use: a step runs commands or copies files"),
+    hint("uses", "actions are not supported: a step runs commands or copies files"),
 )]
 pub struct BakeStep {
     /// Display name of the step. Default: derived from the action.
@@ -150,8 +150,8 @@ impl BakeStep {
 fn read_step_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let name = reader.ruled(node, TextRule::Filled)?;
     if name.trim_end().contains('\n') || name.chars().count() > NAME_MAX {
-        let message = "a step's name is a few words in one line: it stands in tables";
-        let hint = "what the step does in detail is a comment: `# ...`";
+        let message = "a step's name must be a single short line, because it appears in tables";
+        let hint = "put the details in a comment: `# ...`";
         reader.warn(DiagnosticCode::Text, node.place, message, hint);
     }
     Some(name)
@@ -181,8 +181,7 @@ fn check_options(
         StepAction::Run(_) | StepAction::Packages(_) | StepAction::Ansible(_)
     );
     if *always && !can_differ {
-        let message =
-            "`always` is for `run`, `packages` and `ansible`: the others make the same each time";
+        let message = "`always` applies only to `run`, `packages` and `ansible`: other steps always give the same result";
         reader.error(
             DiagnosticCode::Contradiction,
             node.place_of("always"),
@@ -340,7 +339,7 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
     }
     if rules::looks_secret(name) {
         let message =
-            format!("the value of `{name}` stands in the file, in the ledger and in every log");
+            format!("the value of `{name}` is visible in the file, in the ledger and in every log");
         let hint = "if it is secret: `oast secret set NAME --team TEAM`, then `secrets: [{ name: NAME, env: ... }]` beside `run`";
         reader.warn(DiagnosticCode::Secret, value.place, message, hint);
     }
@@ -400,7 +399,7 @@ fn check_secrets(reader: &mut DocumentReader, node: &YamlNode, keys: &ActionKeys
     if let Some(secrets) = node.get("secrets")
         && !matches!(keys.action, StepAction::Run(_) | StepAction::Ansible(_))
     {
-        let message = "only `run` and `ansible` steps get secrets";
+        let message = "only `run` and `ansible` steps can receive secrets";
         reader.error(DiagnosticCode::Secret, secrets.place, message);
     }
 }
@@ -413,12 +412,12 @@ fn check_secrets(reader: &mut DocumentReader, node: &YamlNode, keys: &ActionKeys
     extend = key_count(2, 2),
     if_text(
         DiagnosticCode::Secret,
-        "a secret is named with how the step finds it",
-        "write `- { name: NAME, env: VARIABLE }`; the value is set by `oast secret set NAME --team TEAM`"
+        "a secret needs its name and the way in which the step receives it",
+        "write `- { name: NAME, env: VARIABLE }`; set the value with `oast secret set NAME --team TEAM`"
     ),
     hint(
         "value",
-        "the value never stands in the file: `oast secret set NAME --team TEAM` reads it from its input"
+        "do not write the value in the file: `oast secret set NAME --team TEAM` reads it from standard input"
     ),
     hint("allowSecretsInImage", "it belongs to the step, beside `secrets`"),
 )]
@@ -457,7 +456,7 @@ fn read_secret_file(reader: &mut DocumentReader, node: &YamlNode) -> Option<Stri
     let text = reader.fixed(node, "a file's name")?;
     if text.contains('/') || text.starts_with('.') {
         let message = format!(
-            "`{}` is a path: the file's folder is in $OAST_SECRETS",
+            "`{}` is a path: the file's directory is in $OAST_SECRETS",
             shorten(text)
         );
         reader.error_hint(

@@ -43,7 +43,7 @@ pub struct TestSetup {
     /// `run` and `packages` steps that change the image for this test only, for example to install
     /// a database. Only for `in: namespaces`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(ReadWith(BakeStep::FORMAT, read_step)).at_most(20, "a test has at most $MAX steps"))]
+    #[key(ListOf(ReadWith(BakeStep::FORMAT, read_step)).at_most(20, "a test can have at most $MAX steps"))]
     #[since(Feature::AppServices)]
     pub steps: Vec<BakeStep>,
     /// Names of `app.commands` to run, in order, after the boot and before the services start.
@@ -112,7 +112,7 @@ fn read_step(reader: &mut DocumentReader, node: &YamlNode) -> Option<BakeStep> {
     };
     if !is_supported {
         let message =
-            "a test's step is `packages`, or `run` without `script`, `secrets` and `caches`";
+            "a test's step must be `packages`, or `run` without `script`, `secrets` and `caches`";
         let hint = "copy files in `bake.steps`, or write them with a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
@@ -138,7 +138,7 @@ pub(super) fn check_test_setups(
             // These tests share one VM, whose services start once.
             if test.place == BootIn::Azure && *on_azure.get_or_insert(&test.setup) != &test.setup {
                 let message = "the boot tests on Azure have different `settings` or `before`";
-                let hint = "join them into one test";
+                let hint = "merge them into one test";
                 reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
             }
         }

@@ -55,15 +55,16 @@ pub(super) fn check_base_trigger(
         && *image == publish.image
         && *channel == publish.channel
     {
-        let message = format!("each run would move {image}@{channel}, which starts the next one");
+        let message =
+            format!("each run would move {image}@{channel}, which would start another run");
         let hint = "publish to another channel, or under another name";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     } else if StartConditions::watched_channels(bake, publish)
         .next()
         .is_none()
     {
-        let message = "nothing but an image of the farm moves by itself";
-        let hint = "write `from: { image: NAME, channel: CHANNEL }` in `bake`, copy from an image, or give the pipeline a calendar";
+        let message = "a base trigger needs an image of this farm";
+        let hint = "write `from: { image: NAME, channel: CHANNEL }` in `bake`, copy from an image, or give the pipeline a cron trigger";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
 }
@@ -85,7 +86,7 @@ pub(super) fn check_base_trigger(
     ),
     hint(
         "repo repository url",
-        "a pipeline's repository is the one that it stands in; others are declared by `oast apply`"
+        "a pipeline belongs to the repository that contains it; declare other repositories with `oast apply`"
     )
 )]
 pub struct GitTrigger {
@@ -182,7 +183,7 @@ fn read_globs(
         reader.error(
             DiagnosticCode::OutOfRange,
             node.place,
-            format!("a list has at most {GLOBS_MAX} globs"),
+            format!("a list can have at most {GLOBS_MAX} globs"),
         );
         return None;
     }
@@ -196,7 +197,7 @@ fn read_globs(
     schema = "CronTrigger",
     if_text(
         DiagnosticCode::WrongType,
-        "a cron trigger is a map of keys and values",
+        "a cron trigger must be a map of keys and values",
         "write `cron: { cron: \"0 3 * * 1\", timezone: UTC }`"
     )
 )]
@@ -216,7 +217,7 @@ pub(crate) fn read_cron(reader: &mut DocumentReader, node: &YamlNode) -> Option<
     match cron::canonical(text) {
         Ok(fields) => Some(fields),
         Err(error) => {
-            let message = format!("`{}` is not a calendar: {error}", shorten(text));
+            let message = format!("`{}` is not a valid schedule: {error}", shorten(text));
             reader.error(DiagnosticCode::Cron, node.place, message);
             None
         }

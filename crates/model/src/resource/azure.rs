@@ -25,7 +25,7 @@ const INSTANCES_PER_TAG: usize = 21;
 #[keys(
     what = "`azure`",
     hint("region location", "each scale set has its own `region`"),
-    hint("image", "what runs is said by `channel`")
+    hint("image", "`channel` selects the image")
 )]
 pub struct AzureInstances {
     /// VM size, such as `Standard_D2s_v5`.
@@ -72,7 +72,7 @@ pub struct AzureInstances {
 /// The orchestration mode of an Azure scale set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "an orchestration")]
+#[keys(what = "an orchestration mode")]
 pub enum OrchestrationMode {
     /// The farm creates each VM from the version that it should run.
     #[default]
@@ -87,8 +87,8 @@ pub(super) fn read_azure(
     provider: Option<ProviderKind>,
 ) -> Option<AzureInstances> {
     if provider == Some(ProviderKind::Local) {
-        let message = "the local provider has no use for `azure`";
-        let hint = "write `provider: azure`, or leave `azure` out";
+        let message = "the local provider does not support `azure`";
+        let hint = "write `provider: azure`, or remove `azure`";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
     }
@@ -102,7 +102,7 @@ pub(super) fn check_azure_is_set(
     azure: &Option<Box<AzureInstances>>,
 ) {
     if *provider == ProviderKind::Azure && azure.is_none() {
-        let message = "a fleet on Azure needs the key `azure`: what its instances are";
+        let message = "a fleet on Azure needs the key `azure`, which describes its instances";
         let hint = "write `azure: { size: Standard_D2s_v5, subnet: /subscriptions/... }`";
         reader.error_hint(DiagnosticCode::MissingKey, fleet.place, message, hint);
     }
@@ -120,16 +120,16 @@ pub(super) fn check_uniform(
         return;
     }
     if workers.is_some() {
-        let hint = "leave `orchestration` out: each worker gets a way into the farm of its own, and Azure gives all of them the same";
-        let message = "workers cannot be machines of a uniform scale set";
+        let hint = "remove `orchestration`: each worker needs its own join token, and a Uniform set gives all instances the same user data";
+        let message = "workers cannot run in a Uniform scale set";
         reader.error_hint(DiagnosticCode::Contradiction, fleet.place, message, hint);
     }
     for set in sets.iter().filter(|set| set.count > UNIFORM_MAX) {
         let message = format!(
-            "`{}` has {} instances; a uniform scale set has {UNIFORM_MAX} at most",
+            "`{}` has {} instances; a Uniform scale set can have at most {UNIFORM_MAX}",
             set.name, set.count
         );
-        let hint = "spread them over several sets, or leave `orchestration` out";
+        let hint = "spread them over several sets, or remove `orchestration`";
         reader.error_hint(DiagnosticCode::OutOfRange, fleet.place, message, hint);
     }
 }
@@ -146,8 +146,8 @@ fn read_size(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if plain && !text.is_empty() && text.len() <= 64 {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a size of machines", shorten(text));
-    let hint = "one looks like Standard_D2s_v5";
+    let message = format!("`{}` is not a VM size", shorten(text));
+    let hint = "write a size such as Standard_D2s_v5";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None
 }
@@ -167,7 +167,7 @@ impl ValueFormat<String> for AzureIdFormat {
             return Some(text.to_owned());
         }
         let message = format!("`{}` is not {what}", shorten(text));
-        let hint = format!("one looks like /subscriptions/.../providers/...{part}NAME");
+        let hint = format!("write an ID such as /subscriptions/.../providers/...{part}NAME");
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         None
     }

@@ -39,7 +39,7 @@ pub fn parse(file: &str, text: &str) -> CheckedDocument<Vec<Resource>> {
         let (kind, name) = (resource.kind(), resource.name().to_owned());
         let identity = (kind, resource.team().clone(), name.clone());
         if let Some(line) = first.insert(identity, document.place.line) {
-            let message = format!("the {} `{name}` stands in the file twice", kind.as_str());
+            let message = format!("the {} `{name}` is declared twice", kind.as_str());
             reader.error_hint(
                 DiagnosticCode::Contradiction,
                 document.place,

@@ -8,7 +8,7 @@ use crate::pipeline::{is_default, read_cron, read_timezone};
 
 const COMMAND_NAME: FixedText<String> = FixedText(read_command_name);
 const HOOK_LIST: BoundedList<CustomFormat<FleetHook>> =
-    ListOf(HOOK).at_most(16, "a list of hooks has at most $MAX entries");
+    ListOf(HOOK).at_most(16, "a list of hooks can have at most $MAX entries");
 
 /// Commands that run once per rollout, each in a temporary instance of the new release.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -91,7 +91,7 @@ const HOOK: CustomFormat<FleetHook> = CustomFormat {
     what = "a job",
     if_text(
         DiagnosticCode::WrongType,
-        "a job is a map of keys and values",
+        "a job must be a map of keys and values",
         "write `{ command: $TEXT, cron: \"0 3 * * *\" }`"
     ),
     hint("schedule", "the key is `cron`"),
@@ -134,7 +134,7 @@ fn read_command_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<Str
         return Some(text.to_owned());
     }
     let message = format!("`{}` is not the name of a command", shorten(text));
-    let hint = "put the command line into the pipeline's `app.commands`, and write its name here";
+    let hint = "put the command line in the pipeline's `app.commands`, and write its name here";
     reader.error_hint(DiagnosticCode::Name, node.place, message, hint);
     None
 }
@@ -180,7 +180,7 @@ mod tests {
             ("jobs: [prune]", "command: prune, cron"),
             (
                 "jobs: [{ command: prune, cron: nightly }]",
-                "not a calendar",
+                "not a valid schedule",
             ),
             (
                 "jobs: [{ command: prune, cron: '@daily', timezone: Berlin }]",

@@ -55,7 +55,7 @@ impl Resource {
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, FileKeyword,
 )]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "a kind of resource")]
+#[keys(what = "a resource kind")]
 pub enum ResourceKind {
     /// A fleet of instances.
     #[key(name = "Fleet")]
@@ -73,10 +73,10 @@ pub enum ResourceKind {
 #[keys(
     what = "a resource",
     stores = Resource,
-    hint("metadata", "the name stands at the top: `name: ...`"),
+    hint("metadata", "the name belongs at the top level: `name: ...`"),
     hint(
         "bake rollout triggers publish",
-        "this is a pipeline's key; pipelines stand in repositories and are not applied"
+        "this is a pipeline's key; pipelines are kept in repositories and are not applied"
     ),
 )]
 pub(super) struct ResourceDocument {

@@ -49,8 +49,8 @@ const SET_NAME: NameFormat = NameFormat("a scale set's name");
     hint("strategy gates onFailure after sources", "it belongs inside `rollout`"),
     hint("env files", "it belongs inside `settings`"),
     hint("autoscale autoscaling scaling", "the key is `scale`: `{ cpu: 60% }`"),
-    hint("count most maxCount", "it belongs into an item of `sets`"),
-    hint("port", "the port that instances serve is `serve: { port: 80 }`"),
+    hint("count most maxCount", "it belongs in an item of `sets`"),
+    hint("port", "set the instances' port with `serve: { port: 80 }`"),
 )]
 pub struct FleetSpec {
     /// The fleet's name.
@@ -126,7 +126,7 @@ pub struct FleetSpec {
     pub hooks: FleetHooks,
     /// Commands of the image's `app` that run on a schedule.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(FleetJob::FORMAT).at_most(32, "a fleet has at most $MAX jobs"))]
+    #[key(ListOf(FleetJob::FORMAT).at_most(32, "a fleet can have at most $MAX jobs"))]
     #[since(Feature::FleetCommands)]
     pub jobs: Vec<FleetJob>,
     /// Variables and files that each instance receives before its services start. Changing them
@@ -212,7 +212,7 @@ pub enum ProviderKind {
 /// The action when an instance runs another version than its fleet outside a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, FileKeyword)]
 #[serde(rename_all = "snake_case")]
-#[keys(what = "an answer to drift")]
+#[keys(what = "a drift action")]
 pub enum DriftPolicy {
     /// Restores the fleet's version.
     #[default]
@@ -304,7 +304,7 @@ fn read_sets(
     })?;
     if sets.is_empty() || sets.len() > SETS_MAX {
         let message = format!(
-            "a fleet has between 1 and {SETS_MAX} scale sets, found {}",
+            "a fleet must have between 1 and {SETS_MAX} scale sets, found {}",
             sets.len()
         );
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
@@ -329,7 +329,7 @@ fn print_sets(sets: &[ScaleSet], has_workers: bool) -> JsonValue {
 fn read_set_name(reader: &mut DocumentReader, node: &YamlNode) -> Option<SetName> {
     let name: SetName = SET_NAME.read(reader, node)?;
     if reader.is_repeated(name.as_str()) {
-        let message = format!("the scale set `{name}` is named twice");
+        let message = format!("the scale set `{name}` is listed twice");
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
     Some(name)
@@ -365,13 +365,13 @@ fn print_most(reach: &SizeRange) -> JsonValue {
     what = "`workers`",
     hint(
         "min max most count maxCount",
-        "it belongs into an item of `sets`: `count: 1, maxCount: 20`"
+        "it belongs in an item of `sets`: `count: 1, maxCount: 20`"
     )
 )]
 pub struct WorkerPoolSpec {
     /// Time after which an unneeded worker is removed. It finishes its tasks first.
     #[key(
-        DurationIn("the time without need", ONE_SECOND, IDLE_MAX),
+        DurationIn("the idle time", ONE_SECOND, IDLE_MAX),
         default = TimeSpan::from_secs(10 * 60),
     )]
     pub idle: TimeSpan,
@@ -392,7 +392,7 @@ fn check_worker_names(
         let length = name.as_str().len() + set.name.as_str().len();
         if workers.is_some() && length > WORKER_NAMES_MAX {
             let message = format!(
-                "`{name}` and `{}` have {length} characters together; a worker is called after both, which leaves {WORKER_NAMES_MAX}",
+                "`{name}` and `{}` have {length} characters together; worker names contain both, so the limit is {WORKER_NAMES_MAX}",
                 set.name
             );
             reader.error(DiagnosticCode::Contradiction, node.place, message);
@@ -463,7 +463,7 @@ impl FleetSpec {
 #[keys(what = "`drain`")]
 pub struct DrainSpec {
     /// Maximum time to wait for open connections to close.
-    #[key(DurationIn("a drain's timeout", NO_TIME, DRAIN_MAX))]
+    #[key(DurationIn("a drain timeout", NO_TIME, DRAIN_MAX))]
     pub timeout: TimeSpan,
 }
 

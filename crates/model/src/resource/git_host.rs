@@ -318,8 +318,8 @@ fn check_one_login(
     app: &Option<GithubAppSpec>,
 ) {
     if token.is_some() && app.is_some() {
-        let message = "a Git host has either `token` or `app`";
-        let hint = "remove `token`: the App makes its own";
+        let message = "a Git host cannot have both `token` and `app`";
+        let hint = "remove `token`: the App creates its own tokens";
         let place = node.place_of("token");
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
@@ -334,8 +334,8 @@ fn read_api(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(api.to_owned());
     }
     // Do not echo the URL: it may contain a token.
-    let message = "an API's address is an HTTP or HTTPS URL without credentials or a query";
-    let hint = "write it like https://git.example.com/api/v1, and put the token into `token`";
+    let message = "an API's address must be an HTTP or HTTPS URL without credentials or a query";
+    let hint = "write it like https://git.example.com/api/v1, and put the token in `token`";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

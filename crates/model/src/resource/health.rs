@@ -15,7 +15,7 @@ const REPLACE_AFTER_MAX: TimeSpan = TimeSpan::from_secs(24 * 60 * 60);
 const DEFAULT_INTERVAL: TimeSpan = TimeSpan::from_secs(2);
 const DEFAULT_HEALTHY_AFTER: u32 = 2;
 const DEFAULT_UNHEALTHY_AFTER: u32 = 3;
-const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of answers", 1, 100);
+const HEALTH_THRESHOLD: NumberIn = NumberIn("the number of responses", 1, 100);
 
 /// The service that an instance provides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -102,7 +102,7 @@ impl HealthSpec {
 fn read_command(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let command = reader.fixed(node, "a health check's command")?;
     if command.trim().is_empty() || command.contains('\0') {
-        let message = "a health check's command is empty or holds a NUL character";
+        let message = "a health check's command is empty or contains a NUL character";
         let hint = "write a shell command, such as `test -e /tmp/ready`";
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         return None;
@@ -122,7 +122,7 @@ fn check_single_probe(
         (true, _, true) | (_, true, true) => "command",
         _ => return,
     };
-    let message = "`health` has only one of `http`, `tcp` and `command`";
+    let message = "`health` can have only one of `http`, `tcp` and `command`";
     let hint = "keep one; a command can test several things";
     let place = node.place_of(second);
     reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
@@ -182,7 +182,7 @@ pub struct HealthHttp {
     what = "a TCP check",
     if_text(
         DiagnosticCode::WrongType,
-        "a TCP check is a map",
+        "a TCP check must be a map",
         "write `tcp: { port: $TEXT }`"
     )
 )]
@@ -220,8 +220,8 @@ pub(super) fn check_health_port(
         let place = keys
             .fold(node, |map, key| map.get(key).unwrap_or(map))
             .place;
-        let message = format!("the health check asks port {served} of `serve`, not {written}");
-        let hint = format!("write `port: {served}`, and answer the check's path on that port");
+        let message = format!("the health check must use port {served} of `serve`, not {written}");
+        let hint = format!("write `port: {served}`, and serve the check's path on that port");
         reader.warn(DiagnosticCode::NoEffect, place, message, hint);
     }
 }

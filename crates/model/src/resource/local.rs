@@ -52,7 +52,7 @@ pub(super) fn read_local(
     provider: Option<ProviderKind>,
 ) -> Option<LocalInstances> {
     if provider == Some(ProviderKind::Azure) {
-        let message = "a fleet on Azure has no use for `local`";
+        let message = "a fleet on Azure does not support `local`";
         let hint = "remove it: instances reach their subnet, and `azure.size` sets their memory";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
         return None;
@@ -90,7 +90,7 @@ fn read_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(text);
     }
     // The text is not repeated, because a database's URL can hold a password.
-    let message = "a target is a host and a port";
+    let message = "a target must be a host and a port";
     let hint = "write it as `10.0.0.5:5432` or `db.example.com:5432`, without a scheme or user";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
@@ -112,7 +112,7 @@ fn check_connection_count(
     connect: &BTreeMap<String, String>,
 ) {
     if connect.len() > CONNECTIONS_MAX {
-        let message = format!("`connect` has at most {CONNECTIONS_MAX} ports");
+        let message = format!("`connect` can have at most {CONNECTIONS_MAX} ports");
         reader.error(
             DiagnosticCode::OutOfRange,
             node.place_of("connect"),
@@ -152,15 +152,18 @@ mod tests {
         for (text, expected) in [
             ("connect: { db: 'a:1' }", "`db` is not a port"),
             ("connect: { 080: 'a:1' }", "`080` is not a port"),
-            ("connect: { 1: db }", "a target is a host and a port"),
+            ("connect: { 1: db }", "a target must be a host and a port"),
             (
                 "connect: { 1: '0.0.0.0:1' }",
-                "a target is a host and a port",
+                "a target must be a host and a port",
             ),
-            ("connect: { 1: '127.1:1' }", "a target is a host and a port"),
+            (
+                "connect: { 1: '127.1:1' }",
+                "a target must be a host and a port",
+            ),
             (
                 "connect: { 1: 'pg://a:hunter2@db:1' }",
-                "a target is a host and a port",
+                "a target must be a host and a port",
             ),
             (
                 "memory: 1MiB",

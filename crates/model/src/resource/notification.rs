@@ -44,18 +44,18 @@ pub struct NotificationRule {
     pub signing_key: Option<SecretRef>,
     /// Events to send. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(NotificationEvent::FORMAT).at_most(16, "a rule has at most $MAX events"))]
+    #[key(ListOf(NotificationEvent::FORMAT).at_most(16, "a rule can have at most $MAX events"))]
     #[since(Feature::Notifications)]
     pub events: Vec<NotificationEvent>,
     /// Limits the rule to these fleets, and to `repositories`. Default: no limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(ScopedNameFormat("a fleet's name")).at_most(100, "a rule has at most $MAX fleets"))]
+    #[key(ListOf(ScopedNameFormat("a fleet's name")).at_most(100, "a rule can have at most $MAX fleets"))]
     #[since(Feature::Notifications)]
     pub fleets: Vec<FleetName>,
     /// Limits the rule to these repositories and the rollouts of their versions, and to `fleets`.
     /// Default: no limit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(ScopedNameFormat("a repository's name")).at_most(100, "a rule has at most $MAX repositories"))]
+    #[key(ListOf(ScopedNameFormat("a repository's name")).at_most(100, "a rule can have at most $MAX repositories"))]
     #[since(Feature::Notifications)]
     pub repositories: Vec<RepositoryName>,
 }

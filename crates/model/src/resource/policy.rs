@@ -31,7 +31,7 @@ pub struct FleetPolicy {
     /// Conditions that a rollout must pass, besides those that its pipeline adds. Rollbacks,
     /// repairs and overridden rollouts skip them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(RolloutGate::FORMAT).at_most(100, "a policy has at most $MAX gates"))]
+    #[key(ListOf(RolloutGate::FORMAT).at_most(100, "a policy can have at most $MAX gates"))]
     #[since(Feature::FleetPolicies)]
     pub gates: Vec<RolloutGate>,
     /// Action when a gate fails or an instance does not become healthy. A pipeline's `onFailure` is
@@ -55,7 +55,7 @@ pub struct FleetPolicy {
     what = "`after`",
     if_text(
         DiagnosticCode::WrongType,
-        "`after` is a map with the key `fleet`",
+        "`after` must be a map with the key `fleet`",
         "write `after: { fleet: $TEXT }`"
     )
 )]

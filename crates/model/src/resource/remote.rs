@@ -61,7 +61,7 @@ fn read_origin(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         return Some(origin.to_owned());
     }
     // Do not echo the URL: it may contain a password.
-    let message = "an LFS server's address has only a scheme, a host and a port";
+    let message = "an LFS server's address can have only a scheme, a host and a port";
     let hint = "write it like https://lfs.example.com; .lfsconfig has the path";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None

@@ -40,7 +40,7 @@ const GLOB_CHARACTERS: [char; 4] = ['*', '?', '[', '\\'];
     hint("pipeline file", "the key is `path`"),
     hint(
         "token password sshKey",
-        "the key is `credentials: { secret: NAME }`; the value is set by `oast secret set NAME --team TEAM`"
+        "the key is `credentials: { secret: NAME }`; set the value with `oast secret set NAME --team TEAM`"
     )
 )]
 pub struct RepositorySpec {
@@ -96,13 +96,13 @@ pub struct RepositorySpec {
     pub statuses: Option<StatusSettings>,
     /// Logins for Git LFS servers that `credentials` does not open.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(LfsLogin::FORMAT).at_most(16, "a repository has at most $MAX LFS servers"))]
+    #[key(ListOf(LfsLogin::FORMAT).at_most(16, "a repository can have at most $MAX LFS servers"))]
     #[since(Feature::RemoteAccess)]
     pub lfs: Vec<LfsLogin>,
     /// Public keys of the SSH server, as `ssh-keyscan` prints them. Default: each member and worker
     /// trusts the first key that it sees.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(FixedText(read_host_key)).at_most(16, "a repository has at most $MAX host keys"))]
+    #[key(ListOf(FixedText(read_host_key)).at_most(16, "a repository can have at most $MAX host keys"))]
     #[since(Feature::RemoteAccess)]
     pub host_keys: Vec<String>,
 }
@@ -285,8 +285,8 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.chars().any(|c| c.is_whitespace() || c.is_control()) {
         wrong(
             reader,
-            "has a space in it",
-            "write the address as `git clone` takes it",
+            "contains a space",
+            "write the address as you would for `git clone`",
         );
         return None;
     }
@@ -316,8 +316,8 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let is_secret = user.contains(':') || (scheme != Some("ssh://") && looks_secret(user));
     if is_secret {
         // Do not echo the URL: the part before the @ may be secret.
-        let message = "the address has credentials in it";
-        let hint = "leave them out, write `credentials: { secret: NAME }` and `oast secret set NAME --team TEAM`";
+        let message = "the address contains credentials";
+        let hint = "remove them, write `credentials: { secret: NAME }` and run `oast secret set NAME --team TEAM`";
         reader.error_hint(DiagnosticCode::Secret, node.place, message, hint);
         return None;
     }
@@ -326,7 +326,10 @@ fn read_url(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
             && ["github.com", "gitlab.com"].contains(&host)
             && let Some((repository, _)) = text.split_once(page)
         {
-            let message = format!("`{}` is a page about a repository", shorten(text));
+            let message = format!(
+                "`{}` is a repository's web page, not its clone URL",
+                shorten(text)
+            );
             let hint = format!("write {}.git", repository.trim_end_matches(".git"));
             reader.warn(DiagnosticCode::NoEffect, node.place, message, hint);
         }

@@ -40,7 +40,7 @@ pub struct ScalePolicy {
     pub schedule: Vec<ScheduledSize>,
     /// Time for which the demand must stay lower before instances are removed.
     #[key(
-        DurationIn("the wait before a scale-in", ONE_SECOND, SCALE_IN_MAX),
+        DurationIn("the delay before scaling in", ONE_SECOND, SCALE_IN_MAX),
         default = TimeSpan::from_secs(10 * 60),
     )]
     #[since(Feature::Autoscaling)]
@@ -72,7 +72,7 @@ fn read_cpu_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> 
     let percent = percent.filter(|percent| (1..100).contains(percent));
     if percent.is_none() {
         let found = shorten(text);
-        let message = format!("a CPU target is a percentage from 1% to 99%, found `{found}`");
+        let message = format!("a CPU target must be a percentage from 1% to 99%, found `{found}`");
         let hint = "write `cpu: 60%`";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }
@@ -127,7 +127,7 @@ fn is_declared_beside<T>(_: &T) -> bool {
 fn read_per_instance(reader: &mut DocumentReader, node: &YamlNode) -> Option<Decimal> {
     let number = read_decimal(reader, node)?;
     if number.value() <= 0.0 {
-        let message = format!("`perInstance` is above 0, found {}", number.as_str());
+        let message = format!("`perInstance` must be above 0, found {}", number.as_str());
         reader.error(DiagnosticCode::OutOfRange, node.place, message);
     }
     Some(number)
@@ -195,7 +195,7 @@ pub(super) fn check_scaling(
         ),
         (None, false, true) => reject(
             "sets",
-            "a set has a maximum size, but nothing says when to scale",
+            "a set has a maximum size, but the fleet has no scaling rule",
             "add `scale: { cpu: 60% }` or `workers: {}`, or remove `maxCount`",
         ),
         (Some(scale), false, true) => {
@@ -242,7 +242,7 @@ pub(super) fn check_uniform_maximum(
     for set in sets.iter().filter(is_too_large) {
         let name = &set.name;
         let message = format!("the Uniform set `{name}` can have a `maxCount` of {limit} at most");
-        let hint = "spread the instances over several sets, or leave `orchestration` out";
+        let hint = "spread the instances over several sets, or remove `orchestration`";
         let place = fleet.place_of("sets");
         reader.error_hint(DiagnosticCode::OutOfRange, place, message, hint);
     }

@@ -130,8 +130,8 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
     if let Some(text) = node.scalar() {
         if text.len() > VALUE_MAX {
             let (most, found) = (VALUE_MAX >> 10, text.len());
-            let message = format!("a setting has at most {most} KiB, found {found} bytes");
-            let hint = "put large files into the image";
+            let message = format!("a setting can have at most {most} KiB, found {found} bytes");
+            let hint = "put large files in the image";
             reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
             return None;
         }
@@ -145,10 +145,10 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
         return name.map(SettingValue::Secret);
     }
     let found = node.kind();
-    let message = format!("a setting is a text or `{{ secret: NAME }}`, found {found}");
+    let message = format!("a setting must be a string or `{{ secret: NAME }}`, found {found}");
     let hint = match node.is_null() {
-        true => "write \"\" for an empty text, and put `null` and `~` in quotes",
-        false => "put a text that begins with `{` or `[` in quotes",
+        true => "write \"\" for an empty string, and put `null` and `~` in quotes",
+        false => "put a string that begins with `{` or `[` in quotes",
     };
     reader.error_hint(DiagnosticCode::WrongType, node.place, message, hint);
     None
@@ -160,7 +160,7 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
         let message = format!("`{}` {wrong}", shorten(name));
         reader.error(DiagnosticCode::Text, key.place, message);
     } else if name.len() > NAME_MAX {
-        let message = format!("a variable's name has at most {NAME_MAX} characters");
+        let message = format!("a variable's name can have at most {NAME_MAX} characters");
         reader.error(DiagnosticCode::OutOfRange, key.place, message);
     } else if name.starts_with(RESERVED_PREFIX) {
         let message = format!("variables that begin with `{RESERVED_PREFIX}` are set by Oast");
@@ -170,11 +170,11 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, value: &YamlNode) 
     let text = value.scalar().unwrap_or_default();
     if !SettingValue::fits_variable(text) {
         let message = "a variable cannot contain NUL or one of Unicode's noncharacters";
-        let hint = "put the value into `files`";
+        let hint = "put the value in `files`";
         reader.error_hint(DiagnosticCode::Text, value.place, message, hint);
     } else if has_password(text) || (rules::looks_secret(name) && looks_like_key(text)) {
         let message = format!(
-            "everybody who can view the fleet can read the value of `{}`",
+            "everyone who can view the fleet can read the value of `{}`",
             shorten(name)
         );
         let hint = "if it is secret, write `{ secret: NAME }` and run `oast secret set NAME --fleet FLEET`";
@@ -219,7 +219,7 @@ fn check_sizes(
         ("files", files.len(), FILES_MAX),
     ] {
         if found > most {
-            let message = format!("`{key}` has at most {most} entries, found {found}");
+            let message = format!("`{key}` can have at most {most} entries, found {found}");
             reader.error(DiagnosticCode::OutOfRange, node.place_of(key), message);
         }
     }
@@ -227,8 +227,8 @@ fn check_sizes(
     let size: usize = values.map(SettingValue::plain_size).sum();
     if size > PLAIN_MAX {
         let most = PLAIN_MAX >> 10;
-        let message = format!("the plain settings have at most {most} KiB, found {size} bytes");
-        let hint = "put large files into the image";
+        let message = format!("the plain settings can have at most {most} KiB, found {size} bytes");
+        let hint = "put large files in the image";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }
 }
@@ -247,15 +247,15 @@ fn read_services(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Str
     let mut names = reader.list(node, |reader, item| {
         let name = reader.name(item, "a service's name")?;
         if reader.is_repeated(name) {
-            let message = format!("the service `{name}` is named twice");
+            let message = format!("the service `{name}` is listed twice");
             reader.error(DiagnosticCode::Contradiction, item.place, message);
         }
         Some(name.to_owned())
     })?;
     if names.is_empty() || names.len() > SERVICES_MAX {
         let found = names.len();
-        let message = format!("`services` names 1 to {SERVICES_MAX} services, found {found}");
-        let hint = "leave `services` out to run all of them";
+        let message = format!("`services` must list 1 to {SERVICES_MAX} services, found {found}");
+        let hint = "omit `services` to run all of them";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }
     names.sort();

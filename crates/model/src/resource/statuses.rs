@@ -15,7 +15,7 @@ const NAME_BYTES_MAX: usize = 100;
     schema = "Statuses",
     if_text(
         DiagnosticCode::WrongType,
-        "`statuses` is a map of settings",
+        "`statuses` must be a map of settings",
         "write `statuses: {}` to post statuses, or remove the key to post none"
     ),
     hint("context", "the key is `name`"),

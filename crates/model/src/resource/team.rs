@@ -26,7 +26,7 @@ pub const DAYS_KEPT_MAX: u32 = 3_650;
     what = "a team",
     hint(
         "share priority",
-        "a team's part of the farm is its `weight`; urgency is a pipeline's `priority`"
+        "a team's share of the farm is its `weight`; urgency is a pipeline's `priority`"
     ),
     hint("limit slots borrow", "write `quota: { slots: 4, borrow: 2 }`")
 )]
@@ -41,7 +41,7 @@ pub struct TeamSpec {
     /// Users and groups in the team, with their roles. The team's own administrators can change
     /// them.
     #[serde(default)]
-    #[key(ListOf(TeamMember::FORMAT).at_most(MEMBERS_MAX, "a team has at most $MAX members"))]
+    #[key(ListOf(TeamMember::FORMAT).at_most(MEMBERS_MAX, "a team can have at most $MAX members"))]
     pub members: Vec<TeamMember>,
     /// Fair-share weight. When teams compete for slots, weight 3 gets three times as many as weight
     /// 1.
@@ -59,7 +59,7 @@ pub struct TeamSpec {
     /// Rules that send the team's events to Slack, Microsoft Teams, e-mail or a webhook. The team's
     /// own administrators can change them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(NotificationRule::FORMAT).at_most(32, "a team has at most $MAX notification rules"))]
+    #[key(ListOf(NotificationRule::FORMAT).at_most(32, "a team can have at most $MAX notification rules"))]
     #[since(Feature::Notifications)]
     pub notifications: Vec<NotificationRule>,
     /// The workers that may run the team's tasks, watch its fleets and receive its secrets. Default:
@@ -104,7 +104,7 @@ fn read_description(reader: &mut DocumentReader, node: &YamlNode) -> Option<Stri
         reader.error(
             DiagnosticCode::OutOfRange,
             node.place,
-            format!("a description has at most {DESCRIPTION_BYTES_MAX} bytes"),
+            format!("a description can have at most {DESCRIPTION_BYTES_MAX} bytes"),
         );
         return None;
     }
@@ -175,12 +175,12 @@ fn check_quota(reader: &mut DocumentReader, node: &YamlNode, quota: &TeamQuota) 
             "give it a slot, or let it borrow one",
         ),
         None if quota.borrow > 0 => (
-            "a team borrows slots beyond its own, and this quota sets no `slots`",
+            "a team can only borrow slots beyond its own, but this quota sets no `slots`",
             "write `quota: { slots: 4, borrow: 2 }`",
         ),
         None if quota.instances.is_none() && quota.storage.is_none() => (
             "this quota limits nothing",
-            "set `slots`, `instances` or `storage`, or leave `quota` out",
+            "set `slots`, `instances` or `storage`, or remove `quota`",
         ),
         _ => return,
     };
@@ -209,7 +209,7 @@ pub struct RetentionPolicy {
     check = check_member(user, group),
     if_text(
         DiagnosticCode::WrongType,
-        "a member is a user with a role",
+        "a member must be a user with a role",
         "write `- { user: $TEXT, role: operator }`"
     ),
 )]
@@ -245,7 +245,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Text,
             node.place,
-            format!("`{}` is not a user's name or mail address", shorten(text)),
+            format!("`{}` is not a user's name or email address", shorten(text)),
         );
         return None;
     }
@@ -253,7 +253,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Contradiction,
             node.place,
-            format!("the user `{text}` is named twice"),
+            format!("the user `{text}` is listed twice"),
         );
     }
     Some(text.to_owned())
@@ -273,7 +273,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         reader.error(
             DiagnosticCode::Contradiction,
             node.place,
-            format!("the group `{text}` is named twice"),
+            format!("the group `{text}` is listed twice"),
         );
     }
     Some(text.to_owned())
@@ -281,7 +281,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 
 fn check_member(reader: &mut DocumentReader, node: &YamlNode, _: &str, group: &Option<String>) {
     if node.get("user").is_some() && group.is_some() {
-        let message = "a member is a user or a group, not both";
+        let message = "a member must be a user or a group, not both";
         let hint = "write two members";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }

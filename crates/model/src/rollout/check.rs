@@ -54,7 +54,10 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         }
         // Instances that were already out of service do not count against the plan.
         if serving.len() < before && serving.len() < least {
-            say(format!("{} serve, at least {least} have to", serving.len()));
+            say(format!(
+                "{} instances are in service, but at least {least} must be",
+                serving.len()
+            ));
         }
         for name in &batch.instances {
             if matches!(batch.act, PlannedAction::Deploy | PlannedAction::Admit) {

@@ -204,8 +204,8 @@ fn waits_for(gate: &RolloutGate) -> Option<String> {
     match gate {
         RolloutGate::Approval(approval) => {
             let who = match (approval.people, approval.by_others) {
-                (1, false) => "somebody's approval".to_owned(),
-                (1, true) => "somebody else's approval".to_owned(),
+                (1, false) => "an approval".to_owned(),
+                (1, true) => "another user's approval".to_owned(),
                 (people, false) => format!("the approval of {people} people"),
                 (people, true) => format!("the approval of {people} other people"),
             };

@@ -115,7 +115,7 @@ pub enum PlannerDecision {
 /// Decides the next action for a fleet.
 pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
     if let Some(error) = &situation.seen.error {
-        return wait(format!("the provider does not answer: {error}"));
+        return wait(format!("the provider does not respond: {error}"));
     }
     match situation.rollout {
         None if situation.fleet.deleting => plan_teardown(situation),
@@ -191,13 +191,13 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     }
     let last = rollout.batches.last().map(|batch| &batch.phase);
     if matches!(last, Some(BatchPhase::Failed { .. })) && !saw_last_batch(situation.seen, rollout) {
-        return wait("looks at what the failed batch has left behind");
+        return wait("checking what the failed batch left behind");
     }
     if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
         return repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason));
     }
     let Some(wanted) = rollout.wanted_release() else {
-        return wait("there is no version to go back to");
+        return wait("there is no version to roll back to");
     };
     if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
         return decision;
@@ -485,7 +485,7 @@ fn evaluate_batch(
     }
     if batch.kind == BatchKind::Rollback {
         // The previous version was good, so it needs neither a soak nor gates.
-        return verdict(true, "back and healthy".into());
+        return verdict(true, "rolled back and healthy".into());
     }
     if promoted {
         return verdict(true, "healthy and promoted".into());
@@ -498,7 +498,7 @@ fn evaluate_batch(
     }
     let pending = unknown_services.or_else(|| pending_gate(rollout, judged.len(), &readings));
     let Some(reason) = pending else {
-        return verdict(true, "healthy through the soak, every gate open".into());
+        return verdict(true, "healthy through the soak, all gates passed".into());
     };
     stands_still(reason, true)
 }
@@ -530,7 +530,7 @@ pub(super) fn pending_gate(
                 "gate {} ({}) is unknown: {}",
                 place + 1,
                 gate.as_str(),
-                measured.unwrap_or("it was not read yet")
+                measured.unwrap_or("it has not been evaluated yet")
             ));
         }
     }
@@ -707,7 +707,7 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     }
     let names: Vec<String> = foreign.iter().map(ToString::to_string).collect();
     let release = fleet.releases.good.of(good);
-    let named = format!("{} runs something else than {release}", names.join(", "));
+    let named = format!("{} does not run {release}", names.join(", "));
     if situation.revoked {
         return wait(format!("{named}, which is revoked: roll out another one"));
     }

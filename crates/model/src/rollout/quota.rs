@@ -23,9 +23,9 @@ pub fn shortage(
     let room = seen.room.iter().find(short)?;
     let wanted = missing(fleet, strategy, seen, room);
     let way_out = match (room.instances, strategy.max_unavailable.is_zero()) {
-        _ if strategy.blue_green => "or leave `blueGreen` out".to_owned(),
+        _ if strategy.blue_green => "or remove `blueGreen`".to_owned(),
         (0, true) => "or write `maxUnavailable: 1` and no `maxSurge`".to_owned(),
-        (0, false) => "or leave `maxSurge` out".to_owned(),
+        (0, false) => "or remove `maxSurge`".to_owned(),
         (some, _) => format!("or write `maxSurge: {some}`"),
     };
     Some(format!(

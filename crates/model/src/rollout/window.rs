@@ -51,7 +51,7 @@ fn evaluate_window(window: &WindowGate, now: Timestamp) -> (GateOutcome, String)
         }
         None => match opened {
             Some(next) => (GateOutcome::Shut, format!("the next window opens {next}")),
-            None => (GateOutcome::Shut, "no window opens any more".to_owned()),
+            None => (GateOutcome::Shut, "no further window will open".to_owned()),
         },
     }
 }

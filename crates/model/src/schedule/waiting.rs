@@ -161,10 +161,10 @@ impl fmt::Display for WaitReason {
             ),
             WaitReason::Reserved(team) => write!(
                 f,
-                "every worker that can do it is reserved for other teams than `{team}`"
+                "every worker that can do it is reserved for teams other than `{team}`"
             ),
             WaitReason::Reserve(1) => {
-                f.write_str("the one free slot is kept for repairs and rollbacks")
+                f.write_str("the only free slot is kept for repairs and rollbacks")
             }
             WaitReason::Reserve(count) => {
                 write!(
@@ -173,7 +173,7 @@ impl fmt::Display for WaitReason {
                 )
             }
             WaitReason::Busy { workers: 1, queue } => {
-                write!(f, "the one worker that can do it is busy; {queue}")
+                write!(f, "the only worker that can do it is busy; {queue}")
             }
             WaitReason::Busy { workers, queue } => {
                 write!(f, "all {workers} workers that can do it are busy; {queue}")

@@ -103,7 +103,7 @@ pub fn of_fleet(
         Some(seen) => conditions.extend(instance_conditions(fleet, seen, rollout)),
         None if fleet.target.is_some() => {
             let reason = match provider_error {
-                Some(_) => "its provider does not answer",
+                Some(_) => "its provider does not respond",
                 None => "its instances are not observed",
             };
             conditions.push(StatusSummary::new("unknown", StatusLevel::Warning, reason));
@@ -169,7 +169,7 @@ fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary 
         StatusLevel::Active => {
             let reason = match rollout.restarts.is_empty() {
                 true => format!("{id} deploys {}", rollout.new_release()),
-                false => format!("{id} restarts instances"),
+                false => format!("{id} is restarting instances"),
             };
             StatusSummary::new("rolling_out", status.level, reason)
         }

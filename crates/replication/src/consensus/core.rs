@@ -103,7 +103,7 @@ pub enum CoreError {
     },
     /// The leader relies on entries that our log no longer has.
     #[error(
-        "go on as member {member}: the leader counts on entry {wanted}, our log ends at {last}. This data directory lost what it acknowledged; remove this member and add it again under a new id"
+        "continue as member {member}: the leader expects entry {wanted}, but this log ends at {last}. This data directory lost acknowledged entries; remove this member and add it again under a new id"
     )]
     LostLog {
         /// Our id.
@@ -285,7 +285,7 @@ impl<L: LogStore> RaftCore<L> {
         }
         // An error means that the sender is unknown or the message is local, so it is ignored.
         if let Err(error) = self.node.step(message) {
-            tracing::debug!(%error, "A peer's message was not used.");
+            tracing::debug!(%error, "Ignored a peer's message.");
         }
         self.set_election_timeout();
         Ok(())

@@ -69,7 +69,7 @@ const MAX_STRANGERS: usize = 32;
 fn lower_priority() {
     // On Linux, niceness is per thread. If setting it is not permitted, only performance suffers.
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        tracing::debug!(%error, "A background thread keeps its priority.");
+        tracing::debug!(%error, "Failed to change a background thread's priority.");
     }
 }
 
@@ -364,7 +364,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                     .unwrap_or("unknown panic");
                 let reason = match oast_daemon::panic::advice() {
                     Some(advice) => format!("{advice} ({message})"),
-                    None => format!("a rule was broken: {message}"),
+                    None => format!("an invariant was violated: {message}"),
                 };
                 halt.stop(&reason);
                 reason
@@ -436,7 +436,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
                     turn_ms = (turned - ready).as_millis(),
                     answers_ms = (ended - turned).as_millis(),
                     handled,
-                    "A turn of the log took long: the disk or the processor is busy."
+                    "A Raft round was slow: the disk or the CPU is busy."
                 );
             }
         }
@@ -713,7 +713,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
     fn sweep_snapshots(&self, ours: LogPosition) {
         if let Err(error) = self.shared.snapshot_store.sweep(ours) {
             let error = chain(&error);
-            tracing::warn!(error, "Old snapshot files stay for now.");
+            tracing::warn!(error, "Failed to remove old snapshot files.");
         }
     }
 
@@ -728,7 +728,10 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
             && let Err(error) = self.root.sweep(self.replica.state_dir())
         {
             let error = chain(&error);
-            tracing::warn!(error, "An old state directory stays until the next start.");
+            tracing::warn!(
+                error,
+                "Failed to remove an old state directory; will retry at the next start."
+            );
         }
     }
 

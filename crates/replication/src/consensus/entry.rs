@@ -27,7 +27,7 @@ pub enum EntryDecodeError {
     },
     /// Written by a newer binary.
     #[error(
-        "read log entry {index}: its envelope has version {version}, this binary reads {ENVELOPE_VERSION}; upgrade it"
+        "read log entry {index}: its envelope has version {version}, but this binary reads {ENVELOPE_VERSION}; upgrade it"
     )]
     Newer {
         /// Log index.

@@ -100,7 +100,7 @@ pub enum MemberOpenError {
     },
     /// This member was removed from the group.
     #[error(
-        "start member {member}: it was removed from the group and its id is never used again. Erase the data directory; to come back, add the address with `oast operator raft add-learner` and start with `join`"
+        "start member {member}: it was removed from the group and its id is never used again. Erase the data directory; to rejoin, add the address with `oast operator raft add-learner` and start with `join`"
     )]
     Removed {
         /// Our id.
@@ -122,7 +122,7 @@ pub enum MemberOpenError {
     },
     /// The state includes entries that the log no longer has.
     #[error(
-        "start from {place}: the raft log ends at entry {last}, but entry {applied} was applied here. The log lost its end and with it what this member acknowledged; remove this member and add it again under a new id"
+        "start from {place}: the raft log ends at entry {last}, but entry {applied} was applied here. The log was truncated and lost acknowledged entries; remove this member and add it again under a new id"
     )]
     LogCut {
         /// The log's location.
@@ -139,11 +139,11 @@ pub enum MemberOpenError {
     #[error("open the snapshot files")]
     Snapshot(#[source] SnapshotError),
     /// State.
-    #[error("make the state")]
+    #[error("create the state")]
     State(#[source] StateError),
     /// The disk is full. The existing state is valid, and rebuilding it would need even more space.
     #[error(
-        "start with the state in {place}: the disk is full. Nothing is lost; make room and start again"
+        "start with the state in {place}: the disk is full. Nothing is lost; free some space and start again"
     )]
     NoRoom {
         /// Name of the state's directory.
@@ -491,7 +491,7 @@ pub fn open_or_rebuild_state<M: StateMachine, L: LogStore, R: StateRoot>(
         Err(problem) => {
             tracing::warn!(
                 problem,
-                "The state is rebuilt from a snapshot file and the log."
+                "Rebuilding the state from a snapshot file and the log."
             );
             rebuild(log, &meta, root, newest)
         }
@@ -519,7 +519,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     let applied = state.mark().position;
     if applied.index < meta.truncated.index {
         return Ok(Err(format!(
-            "it ends at {}, the log begins after {}",
+            "it ends at {}, but the log begins after {}",
             applied.index, meta.truncated.index
         )));
     }
@@ -535,7 +535,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
         Some(term) if term == applied.term => {}
         found => {
             return Ok(Err(format!(
-                "it is at entry {} of term {}, the log has {found:?} there",
+                "it is at entry {} of term {}, but the log has {found:?} there",
                 applied.index, applied.term
             )));
         }
@@ -547,7 +547,7 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
     };
     let wanted = state.digest();
     if wanted.is_some_and(|wanted| machine.view().digest() != wanted) {
-        return Ok(Err("it does not hold the records that it says".to_owned()));
+        return Ok(Err("its records do not match its description".to_owned()));
     }
     Ok(Ok((state, machine)))
 }
@@ -590,7 +590,7 @@ fn rebuild<M: StateMachine, L: LogStore, R: StateRoot>(
         let error = chain(&error);
         tracing::warn!(
             error,
-            "The history of the old state is of no use; the other members have it."
+            "The history of the old state is unusable; the other members have a copy."
         );
     }
     let meta = LogMeta {

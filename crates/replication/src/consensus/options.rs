@@ -123,7 +123,7 @@ impl RaftOptions {
     /// [`OptionsError`] naming the first violated constraint.
     pub fn validate(&self) -> Result<(), OptionsError> {
         let rules = [
-            (!self.tick.is_zero(), "the tick must be longer than nothing"),
+            (!self.tick.is_zero(), "the tick must be greater than zero"),
             (
                 self.heartbeat_ticks >= 1,
                 "heartbeat_ticks must be at least 1",

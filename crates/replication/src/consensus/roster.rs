@@ -48,7 +48,7 @@ pub struct PeerHeader {
 pub enum PeerRejection {
     /// The sender belongs to another farm.
     #[error(
-        "accept member {from}: it belongs to farm {found}, this is farm {ours}; check the members' addresses"
+        "accept member {from}: it belongs to farm {found}, but this is farm {ours}; check the members' addresses"
     )]
     Cluster {
         /// Sender.
@@ -60,7 +60,7 @@ pub enum PeerRejection {
     },
     /// Sent to another member.
     #[error(
-        "accept a batch of member {from}: it is for member {to}, this is member {ours}; check the members' addresses"
+        "accept a batch from member {from}: it is for member {to}, but this is member {ours}; check the members' addresses"
     )]
     Address {
         /// Sender.
@@ -72,7 +72,7 @@ pub enum PeerRejection {
     },
     /// The sender lost its disk.
     #[error(
-        "accept member {from}: its data directory is not the one this farm knows. It must not come back under its old id; remove it and add it again under a new one"
+        "accept member {from}: its data directory is not the one this farm knows. It must not rejoin under its old id; remove it and add it again under a new one"
     )]
     Remade {
         /// Sender.

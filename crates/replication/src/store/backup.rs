@@ -63,10 +63,10 @@ pub struct BackupHeader {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// The stream does not start like a backup.
-    #[error("it is no snapshot that `oast operator snapshot save` made")]
+    #[error("it is not a snapshot from `oast operator snapshot save`")]
     NoBackup,
     /// A newer binary wrote it.
-    #[error("it has format {format}, this binary reads up to {FORMAT}: use a newer `oast`")]
+    #[error("it has format {format}, but this binary reads up to {FORMAT}: use a newer `oast`")]
     Newer {
         /// Format found.
         format: u32,
@@ -338,7 +338,7 @@ impl<R: Read> BackupReader<R> {
         }
         match input.read(&mut [0]) {
             Ok(0) => Ok((checksum, length + checksum.len() as u64)),
-            Ok(_) => Err(BackupError::Damaged("something follows its end".to_owned())),
+            Ok(_) => Err(BackupError::Damaged("it has trailing data".to_owned())),
             Err(error) => Err(BackupError::Damaged(error.to_string())),
         }
     }

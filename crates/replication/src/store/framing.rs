@@ -95,7 +95,7 @@ pub(super) fn write_record(out: &mut impl Write, (key, value): &StateRecord) -> 
 
 /// The error message for a truncated file.
 pub(super) fn truncated_message() -> String {
-    "it ends too early".to_owned()
+    "it is truncated".to_owned()
 }
 
 /// Reads a length or a format version.

@@ -68,7 +68,7 @@ pub struct LogWrite {
 pub enum RaftLogError {
     /// The engine failed to open.
     #[error(
-        "open the raft log in {place}; if the disk is full make room, if the files are damaged remove this member and add it again under a new id"
+        "open the raft log in {place}; if the disk is full, free some space; if the files are damaged, remove this member and add it again under a new id"
     )]
     Open {
         /// Directory.
@@ -79,7 +79,7 @@ pub enum RaftLogError {
     },
     /// The engine refused a write.
     #[error(
-        "write the raft log in {place}; nothing of it was acknowledged. Check the disk and make room, then start the member again"
+        "write the raft log in {place}; none of it was acknowledged. Check the disk and free some space, then start the member again"
     )]
     Write {
         /// Directory.
@@ -282,7 +282,7 @@ impl LogMeta {
             .map_err(|error| format!("its description cannot be read ({error})"))?;
         if record.version != META_VERSION {
             return Err(format!(
-                "its description has version {}, this binary reads {META_VERSION}",
+                "its description has version {}, but this binary reads {META_VERSION}",
                 record.version
             ));
         }

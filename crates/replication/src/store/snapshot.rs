@@ -539,7 +539,7 @@ fn read_header(reader: &mut impl Read) -> Result<SnapshotHeader, String> {
     let format = read_number(reader)?;
     if format != FORMAT {
         return Err(format!(
-            "it has format {format}, this binary reads {FORMAT}"
+            "it has format {format}, but this binary reads {FORMAT}"
         ));
     }
     let length = read_number(reader)?;
@@ -572,7 +572,7 @@ pub fn check(mut input: impl Read, length: u64) -> Result<(SnapshotHeader, [u8; 
     let more = !reader.buffer().is_empty();
     let reader = reader.into_inner();
     if more || reader.count() + CHECKSUM_LEN != length {
-        return Err("its length does not fit its content".to_owned());
+        return Err("its length does not match its content".to_owned());
     }
     let expected = reader.hash();
     let mut checksum = [0; 32];

@@ -273,13 +273,13 @@ pub fn check_fill(
     };
     let gap = gap.ok_or_else(|| foreign("nothing is missing here"))?;
     if first != gap.after.last + 1 || records.is_empty() || last > gap.until.last {
-        return Err(foreign("they are not what was asked for"));
+        return Err(foreign("they are not what was requested"));
     }
     let reached = records
         .iter()
         .fold(gap.after, |tail, record| tail.then(record));
     if reached.last == gap.until.last && reached.hash != gap.until.hash {
-        return Err(foreign("their hash is not the one the snapshot announced"));
+        return Err(foreign("their hash does not match the snapshot"));
     }
     Ok((gap, reached))
 }

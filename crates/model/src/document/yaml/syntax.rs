@@ -26,15 +26,15 @@ impl TreeBuilder<'_> {
     pub(super) fn tab(&mut self, offset: usize) {
         let (message, hint) = match self.dialect {
             YamlDialect::Farm => (
-                "a tab cannot indent".to_owned(),
-                "YAML indents with spaces: replace each tab by two spaces",
+                "tabs cannot be used for indentation".to_owned(),
+                "YAML indents with spaces: replace each tab with two spaces",
             ),
             other => (
                 format!(
-                    "a tab cannot stand here: {} reads nothing of the file",
+                    "a tab is not allowed here: {} cannot read the file",
                     other.program()
                 ),
-                "replace each tab by spaces",
+                "replace each tab with spaces",
             ),
         };
         let place = self.at(offset, 1);
@@ -48,7 +48,7 @@ impl TreeBuilder<'_> {
         };
         self.is_misread = true;
         if c == '\u{feff}' {
-            let message = format!("{} (U+FEFF) stands inside a document", blank_name(c));
+            let message = format!("{} (U+FEFF) appears inside a document", blank_name(c));
             let hint = "delete it: joining files that begin with such a mark leaves it behind";
             let place = self.at(offset, c.len_utf8());
             return self.error(DiagnosticCode::Tab, place, message, Some(hint.to_owned()));
@@ -58,14 +58,14 @@ impl TreeBuilder<'_> {
             .map_or(0, |at| at + 1);
         let purpose = match self.text[line_start..offset].chars().all(is_blank) {
             true => "indent",
-            false => "stand for a space",
+            false => "replace a space",
         };
         let message = format!(
             "{} (U+{:04X}) cannot {purpose}",
             blank_name(c),
             u32::from(c)
         );
-        let hint = "replace it by spaces: text from a web page or word processor often has such characters";
+        let hint = "replace it with spaces: text from a web page or word processor often has such characters";
         let place = self.at(offset, c.len_utf8());
         self.error(DiagnosticCode::Tab, place, message, Some(hint.to_owned()));
     }
@@ -106,15 +106,15 @@ impl TreeBuilder<'_> {
         }
         let hint = match error.kind() {
             ErrorKind::UnknownAnchor => {
-                Some("a text that starts with `*` needs quotes: \"*...\"".to_owned())
+                Some("a string that starts with `*` needs quotes: \"*...\"".to_owned())
             }
             _ if line_text.trim_start().starts_with(['%', '@', '`'])
                 || line_text.contains(": @") =>
             {
-                Some("a text that starts with this character needs quotes".to_owned())
+                Some("a string that starts with this character needs quotes".to_owned())
             }
             _ if line_text.matches(": ").count() > 1 && !line_text.contains('{') => {
-                Some("a text that has `: ` in it needs quotes".to_owned())
+                Some("a string that contains `: ` needs quotes".to_owned())
             }
             _ => None,
         };
@@ -126,7 +126,7 @@ impl TreeBuilder<'_> {
         self.error(
             code,
             place,
-            format!("this is not YAML: {}", error.info()),
+            format!("this is not valid YAML: {}", error.info()),
             hint,
         );
     }

@@ -22,7 +22,7 @@ fn the_last_of_two_equal_keys_counts_in_files_of_python() {
     assert_eq!(value(text, YamlDialect::CloudInit, "a"), "3");
     assert_eq!(
         said(text, YamlDialect::Ansible),
-        ["f:3:1: warning[OAST-P0003]: the key `a` stands here a second time"]
+        ["f:3:1: warning[OAST-P0003]: the key `a` appears twice"]
     );
     assert!(said(text, YamlDialect::Farm)[0].contains("error"));
 }
@@ -39,7 +39,7 @@ fn maps_are_merged_as_python_merges_them() {
         [of("a"), of("b"), of("c")],
         [Some("1"), Some("3"), Some("2")]
     );
-    assert!(said("a: { <<: b }\n", YamlDialect::Ansible)[0].contains("merges maps"));
+    assert!(said("a: { <<: b }\n", YamlDialect::Ansible)[0].contains("can merge only maps"));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_space_that_is_none_is_named_where_it_stands() {
         assert_eq!(parsed.problems.len(), 1, "{:?}", parsed.problems);
         let said = parsed.problems[0].to_string();
         assert!(
-            said.starts_with(place) && said.contains("cannot indent"),
+            said.starts_with(place) && said.contains("cannot be used for indentation"),
             "{said}"
         );
         assert!(parsed.documents.is_empty());

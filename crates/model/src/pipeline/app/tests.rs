@@ -68,7 +68,10 @@ fn mistakes_in_an_app_are_named() {
             "services: { web: {} }".to_owned(),
             "needs `command`, `stage` or `unit`",
         ),
-        ("services: { web: id }".to_owned(), "a service is a map"),
+        (
+            "services: { web: id }".to_owned(),
+            "a service must be a map",
+        ),
         (
             "services: { Web: { command: id } }".to_owned(),
             "cannot name",
@@ -99,7 +102,7 @@ fn mistakes_in_an_app_are_named() {
         ),
         (format!("{web}, user: 'www:www'"), "not a user's name"),
         (format!("{web}, workdir: srv"), "not absolute"),
-        (format!("{web}, needs: [A, A]"), "named twice"),
+        (format!("{web}, needs: [A, A]"), "listed twice"),
         (format!("{web}, needs: [A=hunter2]"), "gives `A` a value"),
         (format!("{web}, needs: [OAST_FLEET]"), "reserved"),
         (format!("{web}, needs: [a/b]"), "not the name"),
@@ -138,7 +141,10 @@ fn a_boot_test_is_checked_against_the_app() {
         ("settings: { files: { ../a: b } }", "not a file's name"),
         ("before: [migrat]", "has no `migrat`"),
         ("in: vm, steps: [{ run: id }]", "cannot have `steps`"),
-        ("steps: [{ copy: { from: a, to: /a } }]", "a test's step is"),
+        (
+            "steps: [{ copy: { from: a, to: /a } }]",
+            "a test's step must be",
+        ),
     ] {
         assert_rejected(LINUX, &test(keys), expected);
     }
@@ -182,7 +188,7 @@ fn mistakes_in_containers_are_named() {
         ("services: { a: { stage: sight } }", "sight"),
         ("commands: { a: { stage: tools } }", "tools"),
         ("services: { a: { stage: site, unit: a } }", "both `stage`"),
-        ("services: { a: { command: a, args: [b] } }", "exclude"),
+        ("services: { a: { command: a, args: [b] } }", "exclusive"),
         ("services: { a: { unit: a, args: [b] } }", "needs `stage`"),
         ("services: { a: { stage: site, args: [] } }", "is empty"),
         (

@@ -134,7 +134,7 @@ fn each_mistake_names_its_line_and_the_fix() {
         ),
         (
             "    a:\n      from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }\n",
-            "7: a stage cannot start from `azure`; bake that base in a pipeline of its own",
+            "7: a stage cannot start from `azure`; bake that base in a separate pipeline",
         ),
     ] {
         let said = problem(&format!("  stages:\n{stages}{image}"));

@@ -16,15 +16,15 @@ use crate::units::TimeSpan;
     check = check_paths,
     if_text(
         DiagnosticCode::WrongType,
-        "`ansible` is a map of keys and values",
+        "`ansible` must be a map of keys and values",
         "write `ansible: { playbook: ansible/site.yml }`"
     ),
     hint("secrets", "it belongs beside `ansible`, not inside it"),
-    hint("inventory hosts", "the inventory is the image alone: let the play say `hosts: all`"),
+    hint("inventory hosts", "the inventory contains only the image: use `hosts: all` in the play"),
     hint("vars extraVars", "the key is `variables`"),
     hint(
         "roles collections",
-        "roles are taken from the playbook's folder: commit them, or name them in a file, `requirements`"
+        "roles are taken from the playbook's directory: commit them, or list them in a `requirements` file"
     ),
 )]
 pub struct AnsibleStep {
@@ -105,13 +105,13 @@ fn check_paths(reader: &mut DocumentReader, node: &YamlNode, play: &AnsibleStep)
         && !is_inside(requirements)
         && !folder.contains("${{")
     {
-        let message = format!("`{requirements}` is not in the folder that the play sees");
-        let hint = "put it beside the playbook, or name a `folder` that has both";
+        let message = format!("`{requirements}` is not in the directory that the play can access");
+        let hint = "put it beside the playbook, or name a `folder` that contains both";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
     if !is_inside(&play.playbook) && !folder.contains("${{") {
         let message = format!(
-            "the playbook `{}` is not in the folder `{}`, which is all that the play sees",
+            "the playbook `{}` is not in `{}`, the only directory that the play can access",
             shorten(&play.playbook),
             shorten(folder)
         );
@@ -120,7 +120,7 @@ fn check_paths(reader: &mut DocumentReader, node: &YamlNode, play: &AnsibleStep)
             DiagnosticCode::Contradiction,
             place,
             message,
-            "name a folder that holds both",
+            "name a `folder` that contains both",
         );
     }
 }

@@ -231,7 +231,7 @@ impl ValueFormat<CopyPaths> for PathsFormat {
     check = check_source(image, channel, sha256),
     if_text(
         DiagnosticCode::WrongType,
-        "`copy` is a map of keys and values",
+        "`copy` must be a map of keys and values",
         "write `copy: { from: web/site, to: /var/www/html }`"
     ),
     hint("src source", "the key is `from`"),
@@ -355,7 +355,7 @@ fn check_source(
         | (None, None, Some(_), Some(_)) => {}
         (Some(_), None, None, None) => report_missing_checksum(reader, node),
         (None, None, Some(_), None) => {
-            let message = "a copy from an image needs its channel";
+            let message = "a copy from an image needs a channel";
             let hint = "add `channel: ...`, such as `channel: stable`";
             reader.error_hint(DiagnosticCode::MissingKey, node.place, message, hint);
         }
@@ -376,7 +376,7 @@ fn read_mode(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
                 && DECIMAL_MODES.contains(&decimal)
                 && !DECIMAL_MODES.contains(&mode)
             {
-                let message = format!("`{text}` is the mode {mode:04o} here, not {decimal:04o}");
+                let message = format!("`{text}` is read as the mode {mode:04o}, not {decimal:04o}");
                 let hint = format!("write \"{decimal:04o}\" if you mean the decimal number");
                 reader.warn(DiagnosticCode::Text, node.place, message, hint);
             }
@@ -384,7 +384,7 @@ fn read_mode(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> {
         }
         _ => {
             let message = format!(
-                "`{}` is not a mode: octal digits, such as \"0644\"",
+                "`{}` is not a mode: use octal digits, such as \"0644\"",
                 shorten(text)
             );
             reader.error(DiagnosticCode::Text, node.place, message);

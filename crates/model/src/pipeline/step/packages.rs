@@ -7,7 +7,7 @@ use crate::format::*;
 
 pub(crate) const PACKAGE_LIST: BoundedList<ReadWith<TextRule, String>> =
     ListOf(ReadWith(TextRule::Package, read_package))
-        .at_most(5_000, "at most $MAX packages can be named");
+        .at_most(5_000, "at most $MAX packages can be listed");
 
 /// Distribution packages to install.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
@@ -15,9 +15,9 @@ pub(crate) const PACKAGE_LIST: BoundedList<ReadWith<TextRule, String>> =
     what = "`packages`",
     schema = "Packages",
     extend = short_form_schema(),
-    if_text(DiagnosticCode::WrongType, "`packages` is a list", "write `packages: [nginx-light]`"),
-    hint("remove purge", "take it out by a step: `run: apt-get purge -y NAME`"),
-    hint("update upgrade", "packages are always the newest that the image's archives have"),
+    if_text(DiagnosticCode::WrongType, "`packages` must be a list", "write `packages: [nginx-light]`"),
+    hint("remove purge", "remove it in a step: `run: apt-get purge -y NAME`"),
+    hint("update upgrade", "packages are always installed in the newest version in the image's archives"),
 )]
 pub struct PackagesStep {
     /// Packages to install, as `name` or `name=version`.
@@ -41,7 +41,7 @@ pub(super) fn read_packages(reader: &mut DocumentReader, node: &YamlNode) -> Opt
         reader.error(
             DiagnosticCode::MissingKey,
             node.place,
-            "`packages` names no package",
+            "`packages` is empty",
         );
         return None;
     }
@@ -68,7 +68,7 @@ fn short_form_schema() -> JsonValue {
 fn read_package(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let package = reader.ruled(node, TextRule::Package)?;
     if reader.is_repeated(&package) {
-        let message = format!("`{package}` is named twice");
+        let message = format!("`{package}` is listed twice");
         reader.warn(
             DiagnosticCode::Contradiction,
             node.place,

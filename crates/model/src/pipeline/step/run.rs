@@ -21,7 +21,7 @@ const EXIT_CODE_MAX: u32 = 65_535;
 /// Directories that the sandbox mounts itself, so they cannot hold a cache.
 const NO_CACHES: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/tmp"];
 const CACHES: BoundedList<FixedText<String>> =
-    ListOf(FixedText(read_cache)).at_most(16, "a step has at most $MAX caches");
+    ListOf(FixedText(read_cache)).at_most(16, "a step can have at most $MAX caches");
 pub(in crate::pipeline) const STEP_DURATION: DurationIn = DurationIn(
     "a step's timeout",
     ONE_SECOND,
@@ -189,8 +189,8 @@ pub(super) fn read_run(reader: &mut DocumentReader, node: &YamlNode) -> Option<R
             "`run` has no command",
         ),
         YamlValue::List(_) => {
-            let message = "`run` takes a text, found a list";
-            let hint = "one step, one text: use `run: |` and a line each, or a step each";
+            let message = "`run` must be a string, found a list";
+            let hint = "use `run: |` with one command per line, or one step per command";
             reader.error_hint(DiagnosticCode::WrongType, node.place, message, hint);
         }
         YamlValue::Scalar { .. } => return read_command(reader, node).map(RunStep::new),
@@ -234,7 +234,7 @@ fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>
     let exec = exec?;
     if exec.first().is_none_or(String::is_empty) {
         let hint = "write `exec: [/usr/bin/program, argument]`";
-        let message = "`exec` names no program";
+        let message = "`exec` is empty";
         reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
         return None;
     }
@@ -243,7 +243,7 @@ fn read_exec(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<String>
 
 fn check_args(reader: &mut DocumentReader, node: &YamlNode, _: &[String], chosen: Option<&str>) {
     if let (Some("command"), Some(args)) = (chosen, node.get("args")) {
-        let message = "`args` is for a `script`; a command has its arguments in it";
+        let message = "`args` is for a `script`; a command includes its own arguments";
         reader.error(DiagnosticCode::Contradiction, args.place, message);
     }
     for key in ["args", "shell"] {
@@ -265,14 +265,14 @@ fn read_shell(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if text.starts_with('/') {
         return Some(text.to_owned());
     }
-    let message = format!("the shell `{}` has no absolute path", shorten(text));
+    let message = format!("the shell `{}` is not an absolute path", shorten(text));
     let hint = format!("write `{SHELL}` or `/bin/bash -e`");
     reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     None
 }
 
 fn read_cache(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
-    let path = reader.fixed(node, "a cache's folder")?;
+    let path = reader.fixed(node, "a cache directory")?;
     let own = NO_CACHES
         .iter()
         .find(|own| path == **own || path.starts_with(&format!("{own}/")));
@@ -280,7 +280,7 @@ fn read_cache(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
         (Err(wrong), _) => wrong,
         (Ok(()), Some(own)) => format!("is in {own}, which is in memory while a step runs"),
         (Ok(()), None) if path.trim_matches('/').is_empty() => {
-            "is the whole image: name the folder that a program keeps".to_owned()
+            "is the whole image: name a program's cache directory".to_owned()
         }
         (Ok(()), None) => return Some(path.trim_end_matches('/').to_owned()),
     };
@@ -306,7 +306,7 @@ fn read_caches(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Strin
     });
     if let Some((inner, outer)) = within {
         let message = format!(
-            "the cache `{}` is in the cache `{}`",
+            "the cache `{}` is inside the cache `{}`",
             shorten(inner),
             shorten(outer)
         );
@@ -314,7 +314,7 @@ fn read_caches(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Strin
             DiagnosticCode::Contradiction,
             node.place,
             message,
-            "keep one of the two",
+            "remove one of them",
         );
     }
     Some(caches)

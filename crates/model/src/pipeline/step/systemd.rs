@@ -14,12 +14,12 @@ use crate::pipeline::rules;
     check = check_units,
     if_text(
         DiagnosticCode::WrongType,
-        "`systemd` is a map of keys and values",
+        "`systemd` must be a map of keys and values",
         "write `systemd: { enable: [nginx.service] }`"
     ),
     hint(
         "start restart",
-        "nothing runs while an image is made: `enable` it, and it starts at boot"
+        "services are not started during a bake: `enable` it to start it at boot"
     ),
     hint("units copy", "the key is `install`"),
 )]
@@ -77,7 +77,10 @@ fn check_units(reader: &mut DocumentReader, node: &YamlNode, systemd: &SystemdSt
         .iter()
         .find(|unit| systemd.disable.contains(unit) || systemd.mask.contains(unit));
     if let Some(unit) = both {
-        let message = format!("`{}` is both enabled and not", shorten(unit));
+        let message = format!(
+            "`{}` cannot be both enabled and disabled or masked",
+            shorten(unit)
+        );
         reader.error(DiagnosticCode::Contradiction, node.place, message);
     }
 }

@@ -4,14 +4,14 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The request must go to the leader.
-    #[error("change the group: this member does not lead; ask the leader")]
+    #[error("change the group: this member is not the leader; ask the leader")]
     NotLeader {
         /// The known leader, if any.
         leader: Option<u64>,
     },
     /// The leader must transfer leadership first.
     #[error(
-        "change the group: member {to} takes over leadership first, because the leader itself is to leave; ask again"
+        "change the group: the leader is being removed, so member {to} must take over first; try again"
     )]
     HandingOver {
         /// The intended leader.
@@ -19,7 +19,7 @@ pub enum ChangeError {
     },
     /// Another change is in progress.
     #[error(
-        "change the group: an earlier change is not finished; wait until `oast operator raft status` shows none under way"
+        "change the group: an earlier change is not finished; wait until `oast operator raft status` shows none in progress"
     )]
     Pending,
     /// Too many entries are waiting for a quorum.
@@ -46,7 +46,7 @@ pub enum ChangeError {
     },
     /// The address is invalid.
     #[error(
-        "add a member at `{address}`: write the address where the others reach it as host:port"
+        "add a member at `{address}`: write the address at which the other members reach it, as host:port"
     )]
     Address {
         /// As given.
@@ -64,7 +64,7 @@ pub enum ChangeError {
     },
     /// The new voters would have no quorum.
     #[error(
-        "change the group: the voters would be {}, of which only {} answered lately, and {needed} are needed to decide anything; start the others first, or remove those that are dead first",
+        "change the group: the voters would be {}, of which only {} responded recently, and {needed} are needed for a quorum; start the others first, or remove the dead ones",
         list(voters),
         list(answered)
     )]
@@ -78,7 +78,7 @@ pub enum ChangeError {
     },
     /// No voter would remain.
     #[error(
-        "remove member {member}: it is the last voter; a group without voters decides nothing. Promote another member first"
+        "remove member {member}: it is the last voter; a group needs at least one. Promote another member first"
     )]
     LastVoter {
         /// The member in the request.
@@ -86,7 +86,7 @@ pub enum ChangeError {
     },
     /// The member may hold the only copy of part of the history.
     #[error(
-        "take member {member} out: the leader does not have all of the history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` of the leader shows no missing history, or let a member lead that has it. If the disk of member {member} is gone, say so with `--disk-lost`"
+        "remove member {member}: the leader does not have all of the history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` of the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
     )]
     History {
         /// The member in the request.
@@ -94,7 +94,7 @@ pub enum ChangeError {
     },
     /// The learner lags too far and would slow down the group as a voter.
     #[error(
-        "promote member {member}: it is {lag} entries behind the leader, {allowed} are allowed; wait until `oast operator raft list-peers` shows it closer"
+        "promote member {member}: it is {lag} entries behind the leader, and the limit is {allowed}; wait until `oast operator raft list-peers` shows that it has caught up"
     )]
     Lags {
         /// The member in the request.
@@ -106,7 +106,7 @@ pub enum ChangeError {
     },
     /// The member is unresponsive.
     #[error(
-        "{what} member {member}: it has not answered lately; start it, and see that the members reach it at {address}"
+        "{what} member {member}: it has not responded recently; start it, and check that the other members can reach it at {address}"
     )]
     Silent {
         /// The requested operation, as a verb.
@@ -127,11 +127,13 @@ pub enum ChangeError {
         member: u64,
     },
     /// No member can take over.
-    #[error("hand leadership over: no other voter answered lately; start another voter first")]
+    #[error(
+        "transfer leadership: no other voter has responded recently; start another voter first"
+    )]
     NoHeir,
     /// The intended leader's clock is skewed.
     #[error(
-        "hand leadership to member {member}: its clock is {offset_ms} ms away from the others'; set it right first"
+        "hand leadership to member {member}: its clock differs from the others' by {offset_ms} ms; correct it first"
     )]
     SkewedHeir {
         /// The member in the request.
@@ -159,7 +161,7 @@ pub enum ChangeError {
     },
     /// The change became invalid between proposal and commit.
     #[error(
-        "change the group: it no longer fitted when its turn came ({problem}); look at `oast operator raft list-peers`"
+        "change the group: the change was no longer valid when it was applied ({problem}); check `oast operator raft list-peers`"
     )]
     PassedOver {
         /// Why it is invalid.

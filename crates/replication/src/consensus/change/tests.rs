@@ -85,13 +85,13 @@ fn every_refusal_says_the_way_out() {
         (
             remove(2),
             &[1, 2],
-            "start the others first, or remove those that are dead first",
+            "start the others first, or remove the dead ones",
         ),
         (promote_4(None), &[1, 4], "start the others first"),
         (
             promote_4(None),
             &[1, 2, 3],
-            "start it, and see that the members reach it at m4:1",
+            "start it, and check that the other members can reach it at m4:1",
         ),
         (remove(9), ALL, "its members are 1, 2, 3, 4, 5"),
         (

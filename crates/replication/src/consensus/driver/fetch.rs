@@ -88,7 +88,7 @@ impl<R: StateRoot> SnapshotFetcher<R> {
             }
             attempts += 1;
             if attempts >= MAX_ATTEMPTS || self.stopping.is_cancelled() {
-                return Err(format!("only {length} of {} bytes came", offer.length));
+                return Err(format!("only {length} of {} bytes arrived", offer.length));
             }
         }
         let file = self.snapshot_store.adopt(&path, offer).map_err(|error| {
@@ -105,7 +105,10 @@ impl<R: StateRoot> SnapshotFetcher<R> {
         let listing = std::fs::read_dir(&self.incoming).into_iter().flatten();
         for entry in listing.flatten().filter(|e| e.file_name() != *keep) {
             if let Err(error) = disk::remove(&entry.path()) {
-                tracing::warn!(error = chain(&error), "A partial snapshot stays for now.");
+                tracing::warn!(
+                    error = chain(&error),
+                    "Failed to remove a partial snapshot."
+                );
             }
         }
     }
@@ -136,7 +139,9 @@ impl<R: StateRoot> SnapshotFetcher<R> {
                         return Err(std::io::Error::other("this member is stopping"));
                     }
                     if length + piece.len() as u64 > offer.length {
-                        return Err(std::io::Error::other("more came than was announced"));
+                        return Err(std::io::Error::other(
+                            "more data arrived than was announced",
+                        ));
                     }
                     file.write_all(piece)?;
                     length += piece.len() as u64;
@@ -174,7 +179,7 @@ pub fn prepare<M: StateMachine, R: StateRoot>(
     let machine = M::load(&mut state.records().map(|r| r.map_err(|error| chain(&error))))
         .map_err(|error| chain(&error))?;
     if machine.view().digest() != file.header.digest {
-        return Err("the loaded state does not have the digest that the file names".to_owned());
+        return Err("the loaded state does not match the file's digest".to_owned());
     }
     Ok(PreparedSnapshot {
         file,
@@ -202,14 +207,14 @@ pub fn make_snapshot<V: StateView>(
         .and_then(|file| sync().map(|()| file).map_err(|error| chain(&error)));
     match made {
         Ok(file) => {
-            tracing::info!(log_index, bytes = file.length, "Made a snapshot.");
+            tracing::info!(log_index, bytes = file.length, "Created a snapshot.");
             Some(file)
         }
         Err(problem) => {
             tracing::error!(
                 log_index,
                 problem,
-                "A snapshot could not be made; the log keeps growing until one can."
+                "Failed to create a snapshot; the log keeps growing until one succeeds."
             );
             None
         }

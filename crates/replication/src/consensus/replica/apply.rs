@@ -233,7 +233,7 @@ impl<M: StateMachine, R: StateRoot> ApplyState<M, R> {
         self.installed = Some(file.header.mark.position);
         // The snapshot skipped the pending entries, so their results are unknown.
         self.fail_pending();
-        tracing::info!(log_index = index, %state_dir, "A snapshot from a peer becomes current.");
+        tracing::info!(log_index = index, %state_dir, "Installing a snapshot from a peer.");
         Ok(InstalledSnapshot {
             state_dir,
             offer: file.offer(),

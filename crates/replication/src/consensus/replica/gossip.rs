@@ -251,10 +251,13 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 tracing::error!(
                     skew_ms,
                     limit,
-                    "This member's clock is wrong; it does not lead until the clock is right."
+                    "This member's clock is wrong; it cannot lead until the clock is corrected."
                 );
             } else {
-                tracing::info!(skew_ms, "This member's clock is right again; it may lead.");
+                tracing::info!(
+                    skew_ms,
+                    "This member's clock is correct again; it may lead."
+                );
             }
             self.core.set_barred(barred);
         }
@@ -268,7 +271,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 tracing::warn!(
                     heir,
                     skew_ms,
-                    "Leadership is handed over because of the clock."
+                    "The clock is wrong; transferring leadership."
                 );
                 self.core.transfer(heir);
             }

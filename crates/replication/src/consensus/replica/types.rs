@@ -30,19 +30,19 @@ pub struct AppliedProposal<A> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Not applied. Retry on the leader.
-    #[error("this member does not lead{}", hint(*leader))]
+    #[error("this member is not the leader{}", hint(*leader))]
     NotLeader {
         /// The known leader, if any.
         leader: Option<u64>,
     },
     /// The command may or may not have been applied; only a request id can determine which.
-    #[error("leadership was lost before the outcome was known; ask again with the same request id")]
+    #[error("leadership was lost before the outcome was known; retry with the same request id")]
     Unknown,
     /// Not applied; try later.
     #[error("too many commands are waiting for a quorum; try again later")]
     Overloaded,
     /// Not applied.
-    #[error("the command has {bytes} bytes, the limit is {limit}")]
+    #[error("the command has {bytes} bytes, but the limit is {limit}")]
     TooLarge {
         /// Encoded size.
         bytes: usize,
@@ -50,7 +50,7 @@ pub enum ProposeError {
         limit: usize,
     },
     /// Not applied; the leader is low on disk space.
-    #[error("the leader's disk has too little room; it takes no writes until there is more")]
+    #[error("the leader's disk is almost full; it rejects writes until space is freed")]
     NoSpace,
     /// This member is shutting down. Unless the command was rejected immediately, the outcome is
     /// unknown.
@@ -61,7 +61,7 @@ pub enum ProposeError {
 fn hint(leader: Option<u64>) -> String {
     leader.map_or_else(
         || " and knows no leader".to_owned(),
-        |id| format!("; member {id} does"),
+        |id| format!("; member {id} is"),
     )
 }
 
@@ -69,10 +69,10 @@ fn hint(leader: Option<u64>) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicaReadError {
     /// No quorum responded in time.
-    #[error("no leader with a quorum answered in time; try again, or accept a stale read")]
+    #[error("no leader with a quorum responded in time; try again, or accept a stale read")]
     Unavailable,
     /// Too many reads are waiting.
-    #[error("too many reads wait for the leader; try again later")]
+    #[error("too many reads are waiting for the leader; try again later")]
     Overloaded,
     /// This member is shutting down.
     #[error("this member is stopping")]
@@ -87,7 +87,7 @@ pub enum ReplicaError {
     Core(#[from] CoreError),
     /// The materialised state.
     #[error(
-        "keep the state; nothing is lost, it is made again from the log. Check the disk and make room, then start the member again"
+        "write the state; nothing is lost, because it is rebuilt from the log. Check the disk and free some space, then start the member again"
     )]
     State(#[source] StateError),
     /// An entry cannot be decoded.
@@ -115,7 +115,7 @@ pub enum ReplicaError {
     },
     /// The local state differs from the quorum's.
     #[error(
-        "continue as member {member}: its state after entry {index} is not that of most voters (digest {ours}, theirs {theirs}). Keep a copy of the data directory for diagnosis; then remove this member and add it again under a new id"
+        "continue as member {member}: its state after entry {index} differs from that of the majority (digest {ours}, theirs {theirs}). Keep a copy of the data directory for diagnosis; then remove this member and add it again under a new id"
     )]
     Diverged {
         /// Our id.

@@ -88,7 +88,10 @@ async fn a_member_whose_state_differs_stops_and_the_others_go_on() {
     let halted = group.halted.lock().unwrap().clone();
     assert_eq!(halted.len(), 1, "{halted:?}");
     assert_eq!(halted[0].0, odd);
-    for part in ["not that of most voters", "add it again under a new id"] {
+    for part in [
+        "differs from that of the majority",
+        "add it again under a new id",
+    ] {
         assert!(halted[0].1.contains(part), "{halted:?}");
     }
     let counters: BTreeMap<_, _> = group.handle(odd).counters().read().into_iter().collect();

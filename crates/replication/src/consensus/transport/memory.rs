@@ -187,7 +187,7 @@ impl<M: StateMachine> PeerTransport for MemoryNetwork<M> {
             offset += piece.len() as u64;
             sink(piece).map_err(|error| interrupted(error.to_string()))?;
             if cut_after.is_some() {
-                return Err(interrupted("the transfer was cut".to_owned()));
+                return Err(interrupted("the transfer was interrupted".to_owned()));
             }
         }
     }

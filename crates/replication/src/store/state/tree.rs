@@ -207,7 +207,7 @@ impl Drop for TreeState {
             life.mark_closed().map_err(StateError::Disk)
         });
         if let Err(error) = closed {
-            tracing::warn!(%error, "The state could not be closed; the next start looks after it.");
+            tracing::warn!(%error, "The state could not be closed; it will be recovered at the next start.");
         }
     }
 }
@@ -474,7 +474,7 @@ impl StateRoot for TreeRoot {
         {
             StateTrust::Whole => {}
             StateTrust::Torn => return Err(untrusted("the machine went down while it was open")),
-            StateTrust::Deadly => return Err(untrusted("the last start died while it opened it")),
+            StateTrust::Deadly => return Err(untrusted("the process crashed while opening it")),
         }
         let place = self.open_db(name).inspect_err(|error| {
             // There was no crash and the state is unchanged. Without this, the next start would
@@ -494,7 +494,7 @@ impl StateRoot for TreeRoot {
         let record = MarkRecord::decode(mark.as_ref())
             .map_err(|error| place.damaged(format!("its mark cannot be read ({error})")))?;
         if record.layout != LAYOUT {
-            return Err(place.damaged("another version of oast wrote it in another way"));
+            return Err(place.damaged("another version of Oast wrote it in a different format"));
         }
         let gap = place
             .db

@@ -233,11 +233,11 @@ fn mistakes_in_rules_are_explained() {
         ("[{ name: a }]", "slack"),
         (
             "[{ name: a, slack: { secret: s }, email: { secret: e } }]",
-            "is one thing",
+            "only one kind",
         ),
         (
             "[{ name: a, slack: 'https://example.com/x' }]",
-            "never written",
+            "not its value",
         ),
         ("[{ name: a, webhook: { secret: s } }]", "needs a key"),
         (

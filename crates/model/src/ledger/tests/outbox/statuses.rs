@@ -219,7 +219,7 @@ fn a_github_app_also_gets_checks_and_a_deployment_per_rollout() {
     courier.settle(&mut world);
     assert_eq!(
         courier.status("c2"),
-        "The rollout to web-prod waits for approval"
+        "The rollout to web-prod is waiting for approval"
     );
     steer(&mut world, RolloutControl::Approve);
     courier.settle(&mut world);
@@ -282,7 +282,10 @@ fn an_outage_is_shown_on_the_resource_and_only_the_newest_state_follows_it() {
     courier.wait(&mut world, 10 * MINUTE);
     assert!((10..20).contains(&courier.attempts), "{}", courier.attempts);
     let text = delivery::delivery_problems(&world.ledger).remove(0).text;
-    assert!(text.starts_with("statuses fail since") && text.ends_with("1 waiting: it broke"));
+    assert!(
+        text.starts_with("statuses have been failing since")
+            && text.ends_with("1 waiting: it broke")
+    );
     courier.failure = None;
     courier.wait(&mut world, MINUTE);
     assert_eq!(courier.statuses("c1"), ["Rolled out web:1"]);

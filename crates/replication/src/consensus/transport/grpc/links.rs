@@ -361,7 +361,7 @@ impl PeerTransport for PeerLinks {
             },
         };
         self.runtime.block_on(async {
-            let late = || Status::deadline_exceeded("no piece came in time");
+            let late = || Status::deadline_exceeded("no chunk arrived in time");
             let wait = self.options.fetch_timeout;
             let mut client = client(&peer.channel);
             let call = with_timeout(wait, client.fetch_snapshot(request)).await;
@@ -379,7 +379,7 @@ impl PeerTransport for PeerLinks {
                 if !piece.checksum.is_empty() && sum.as_bytes()[..] != piece.checksum[..] {
                     return Err(SnapshotFetchError::Interrupted {
                         member,
-                        problem: "a piece was damaged on its way".to_owned(),
+                        problem: "a chunk was damaged in transit".to_owned(),
                     });
                 }
                 sink(&piece.data).map_err(|error| SnapshotFetchError::Interrupted {
@@ -410,7 +410,7 @@ impl PeerTransport for PeerLinks {
                 self.options.fetch_timeout,
                 client.fetch_history(request),
             ))
-            .unwrap_or_else(|| Err(Status::deadline_exceeded("no answer in time")));
+            .unwrap_or_else(|| Err(Status::deadline_exceeded("no response in time")));
         match answer {
             Ok(response) => Ok(response
                 .into_inner()
@@ -461,7 +461,7 @@ impl PeerLink {
             }
             // Once per outage, not once per attempt.
             if connected {
-                tracing::info!(member, %status, "The connection to a peer is lost.");
+                tracing::info!(member, %status, "Lost the connection to a peer.");
                 connected = false;
             }
             self.log_trust_failure(&status, &mut distrusted);

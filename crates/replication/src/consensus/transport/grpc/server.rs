@@ -50,7 +50,7 @@ fn validate_command<M: ReplyCodec>(command: wire::LoggedCommand) -> Result<Encod
 
 /// The rejection code lets the sender decide how to react.
 fn rejection_status(from: u64, stranger: &PeerRejection) -> Status {
-    tracing::warn!(from, %stranger, "A peer is refused.");
+    tracing::warn!(from, %stranger, "Rejected a peer.");
     let mut status = Status::failed_precondition(stranger.to_string());
     status
         .metadata_mut()
@@ -247,7 +247,7 @@ impl<M: ReplyCodec> PeerServer<M> {
             return Outcome::Refused(refused(problem, false));
         }
         if !is_address(&address) || stamp == 0 {
-            let problem = format!("join at `{address}`: that is no host:port");
+            let problem = format!("join at `{address}`: that is not a host:port");
             return Outcome::Refused(refused(problem, false));
         }
         match self
