@@ -205,13 +205,17 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         {
             "`oast resource list` shows the resources; `oast apply -f FILE` creates one"
         }
-        (Code::FailedPrecondition, _) if message.contains("is barred there") => {
+        (Code::FailedPrecondition, _)
+            if message.contains("is blocked there") || message.contains("is barred there") =>
+        {
             "add --again to `oast rollout start`, or repeat the fleet's last rollout with `oast rollout retry FLEET`"
         }
         (Code::FailedPrecondition, _) if message.contains("has published its image") => {
             "`oast rollout retry FLEET` repeats a failed rollout without a bake; `oast run show RUN` lists the fleets"
         }
-        _ if message.contains("is revoked, and that is for") => {
+        _ if message.contains("is permanently revoked")
+            || message.contains("is revoked, and that is for") =>
+        {
             "that is the layer's address, while `oast bake explain` shows keys; `oast image show VERSION` has the revocation's reason"
         }
         (Code::Aborted, Some("MOVED")) => {

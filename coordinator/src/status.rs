@@ -13,6 +13,7 @@ use oast_daemon::telemetry::chain;
 use oast_model::document::suggest;
 use oast_model::ledger::{CommandRejection, ForeignPosition};
 use oast_model::principal::AccessDenied;
+use oast_model::wording::reword;
 use oast_replication::consensus::replica::ReplicaReadError;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt};
@@ -258,7 +259,7 @@ pub fn rejected(rejected: &CommandRejection) -> Status {
         }
         CommandRejection::Ambiguous { .. } => return ambiguous(rejected.to_string()),
     };
-    error(code, reason, rejected.to_string())
+    error(code, reason, reword(&rejected.to_string()))
 }
 
 impl From<WriteError> for Status {

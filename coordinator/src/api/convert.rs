@@ -21,6 +21,7 @@ use oast_model::task::{
     AttemptRecord, CommandEnd, RunOrigin, StepPhase, StepRecord, Task, TaskKind, TaskPhase,
 };
 use oast_model::time::Timestamp;
+use oast_model::wording::reword;
 use oast_proto::v1;
 
 /// The scheduler's state, used to fill in `waiting`.
@@ -66,7 +67,7 @@ pub(super) fn run_with<'a>(
         ended_at_ms: run.ended_at.map_or(0, Timestamp::as_millis),
         phase: run_phase(run.phase()).to_owned(),
         ended: run.ended(),
-        reason: optional(run.reason.as_ref()),
+        reason: reword(&optional(run.reason.as_ref())),
         details: run.details.clone(),
         tasks: tasks
             .into_iter()
@@ -105,15 +106,16 @@ fn run_fleet(progress: &FleetProgress<'_>) -> v1::RunFleet {
         turn: progress.turn,
         result: progress.outcome.as_str().to_owned(),
         rollout: optional(progress.rollout.as_ref()),
-        reason: optional(progress.reason),
+        reason: reword(&optional(progress.reason)),
     }
 }
 
 pub(super) fn summary(status: StatusSummary) -> v1::StatusSummary {
+    let reason = status.reason;
     v1::StatusSummary {
         state: status.state.to_owned(),
         level: status.level.as_str().to_owned(),
-        reason: status.reason,
+        reason: reword(&reason),
     }
 }
 
@@ -149,7 +151,7 @@ fn task(run: &Run, task: &Task, scheduler: Option<&SchedulerContext<'_>>) -> v1:
         name: task.kind.title(),
         phase: phase.to_owned(),
         waiting,
-        reason: optional(task.reason.as_ref()),
+        reason: reword(&optional(task.reason.as_ref())),
         created_at_ms: task.created_at.as_millis(),
         ended_at_ms: task.ended_at.map_or(0, Timestamp::as_millis),
         attempts: task.attempts.iter().map(attempt).collect(),
@@ -217,7 +219,7 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
             took_ms: *took_ms,
             since_ms,
             token: token.as_u64(),
-            reason: optional(task.reason.as_ref()),
+            reason: reword(&optional(task.reason.as_ref())),
             ..told
         },
         StepPhase::Running { token, since } => v1::Step {
@@ -528,7 +530,7 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
         settings: rollout.settings.describe(),
         phase: rollout_phase(phase).to_owned(),
         ended: rollout.ended_at.is_some(),
-        reason: rollout.reason.clone().unwrap_or_default(),
+        reason: reword(&optional(rollout.reason.as_ref())),
         debt: rollout.debt.clone(),
         batches: rollout
             .batches
@@ -589,7 +591,7 @@ fn batch(
         BatchPhase::Running => ("running", String::new()),
         BatchPhase::Soaking { .. } => ("soaking", String::new()),
         BatchPhase::Passed => ("passed", String::new()),
-        BatchPhase::Failed { reason } => ("failed", reason.clone()),
+        BatchPhase::Failed { reason } => ("failed", reword(reason)),
     };
     let readings = batch.readings.iter().map(|reading| {
         let outcome = match reading.outcome {

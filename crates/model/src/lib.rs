@@ -54,5 +54,6 @@ pub mod site;
 pub mod status;
 pub mod table;
 pub mod task;
+pub mod wording;
 
 pub use oast_types::{digest, ids, names, terminal, time, trace, units};

@@ -1,0 +1,187 @@
+//! Rewords stored sentences for display.
+//!
+//! Replicas of all versions must store the same bytes, so the reasons and rejections that `apply`
+//! writes cannot change in the ledger. The API passes them through [`reword`] instead.
+
+/// Each stored phrase and its replacement. A reason can quote a user's words, so a phrase must be
+/// specific enough not to occur in those.
+const PHRASES: &[(&str, &str)] = &[
+    ("gate shut: ", "gate failed: "),
+    (
+        " runs everywhere it should",
+        " is deployed to all its fleets",
+    ),
+    (
+        // Stored text.
+        "` went back to ",
+        "` rolled back to ",
+    ),
+    (
+        // Stored text.
+        "the rollout goes back",
+        "the rollout is rolling back",
+    ),
+    (
+        // Stored text.
+        " goes back already, and nothing holds that up",
+        " is already rolling back, which cannot be paused",
+    ),
+    (
+        "has no earlier good version to go back to",
+        "has no earlier stable version to roll back to",
+    ),
+    (
+        ", is gone: nothing could go back to it",
+        ", no longer exists, so a rollback would be impossible",
+    ),
+    (" could go back to it", " could roll back to it"),
+    (
+        // Stored text.
+        "the worker started anew",
+        "the worker restarted",
+    ),
+    (
+        // Stored text.
+        "the fleet was declared anew",
+        "the fleet was applied again",
+    ),
+    ("given back by the worker", "released by the worker"),
+    ("the worker gave it back", "the worker released it"),
+    (
+        "the batch brought a foreign result",
+        "the batch returned an unexpected result type",
+    ),
+    (
+        " brought a foreign result: ",
+        " returned an unexpected result type: ",
+    ),
+    (" is no plan: ", " is not a plan: "),
+    (" has nothing to begin", " has nothing to roll out"),
+    (
+        " already: let it finish, or name",
+        " already: wait for it to finish, or name",
+    ),
+    (
+        " soaks now: there is nothing",
+        " is soaking: there is nothing",
+    ),
+    (" asks for no approval", " requires no approval"),
+    (
+        "and its policy wants the approval of somebody else",
+        "and its policy requires another user's approval",
+    ),
+    (
+        ": abort it, or let it go on",
+        ": abort it, or let it continue",
+    ),
+    (
+        " is published and rolls out: ",
+        " is published and is rolling out: ",
+    ),
+    (
+        ": begin a rollout instead, or name the step to begin with",
+        ": start a rollout instead, or name the step to start from",
+    ),
+    (
+        ": it has no steps to begin with",
+        ", so it has no step to start from",
+    ),
+    (
+        ": make it with `oast apply -f`",
+        ": create it with `oast apply -f`",
+    ),
+    (
+        // Stored text.
+        " is revoked, and that is for ever: ",
+        " is permanently revoked: ",
+    ),
+    (
+        " never pointed to anything else",
+        " has no previous version",
+    ),
+    (
+        " now, the change was made against ",
+        " now, but the change was made against ",
+    ),
+    (
+        "a token that has an end lives for at most ",
+        "an expiring token can last at most ",
+    ),
+    (
+        "this token is in use already",
+        "this token is already in use",
+    ),
+    (
+        "without which nobody could make another: ",
+        "which is needed to create others: run ",
+    ),
+    (
+        "is the repository of another team: give yours another name",
+        "belongs to another team: choose another name",
+    ),
+    (
+        ", which an administrator of the whole farm decides",
+        ", which requires a farm administrator",
+    ),
+    ("` is none of team `", "` does not belong to team `"),
+    (
+        " already: choose another address",
+        ": choose another address",
+    ),
+    (
+        " holds from its next rollout on",
+        " takes effect with its next rollout",
+    ),
+    (
+        ": let some in again that no longer exist",
+        ": readmit those that no longer exist",
+    ),
+    (
+        " are remembered, which is the most: the oldest is forgotten in ",
+        " are stored, which is the limit: the oldest expires in ",
+    ),
+    (
+        " was baked on Azure and can start there only",
+        " was baked on Azure and can only run there",
+    ),
+    ("` and is barred there", "` and is blocked there"),
+];
+
+/// Returns a stored reason or rejection in the terms of the manual.
+#[must_use]
+pub fn reword(stored: &str) -> String {
+    let mut text = stored.to_owned();
+    for &(phrase, replacement) in PHRASES {
+        if text.contains(phrase) {
+            text = text.replace(phrase, replacement);
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_stored_phrase_of_a_reason_is_replaced() {
+        // Stored text.
+        let stored = "fleet `web` went back to web:1: gate shut: 3 errors";
+        let expected = "fleet `web` rolled back to web:1: gate failed: 3 errors";
+        assert_eq!(reword(stored), expected);
+    }
+
+    #[test]
+    fn other_text_is_unchanged() {
+        let reason = "aborted by alice: the cart is empty";
+        assert_eq!(reword(reason), reason);
+    }
+
+    #[test]
+    fn no_phrase_changes_another_phrase_or_a_replacement() {
+        for &(phrase, replacement) in PHRASES {
+            assert_eq!(reword(phrase), replacement);
+            assert_eq!(reword(replacement), replacement);
+        }
+    }
+}
