@@ -193,8 +193,8 @@ pub struct MemberTlsConfig {
     /// Address of the internal (mutual TLS) port for members and workers.
     pub listen: SocketAddr,
     /// Whether the API port uses TLS. Default `tls`; `plain` is allowed only on loopback.
-    #[serde(default)]
-    pub people: UserPortSecurity,
+    #[serde(default, alias = "people")]
+    pub api: UserPortSecurity,
     /// Lifetime of the certificates that this member issues to itself and to workers. They are
     /// renewed after two thirds of it. Default 30d; 5s to 365d.
     #[serde(default = "leaf_life")]
@@ -586,6 +586,17 @@ mod tests {
         ] {
             let config = read(&format!("{settings}\n{tls}")).expect("good");
             assert_eq!(config.advice().len(), warnings, "{settings}");
+        }
+    }
+
+    #[test]
+    fn the_security_of_the_api_port_keeps_its_earlier_name() {
+        let text = "farm = 'acme'\nmember = 1\n[peers]\n1 = '10.0.0.1:7444'\n";
+        for key in ["api", "people"] {
+            let text =
+                format!("{text}[tls]\ndir = '/t'\nlisten = '0.0.0.0:7444'\n{key} = 'plain'\n");
+            let config = parse::<CoordinatorConfig>(&text, "c.toml", &[], &|_| None).expect("good");
+            assert_eq!(config.tls.expect("a table").api, UserPortSecurity::Plain);
         }
     }
 

@@ -76,7 +76,7 @@ impl MemberPorts {
             clock: clock.clone(),
             metrics: metrics.clone(),
         })?;
-        let secured = own.people == UserPortSecurity::Tls;
+        let secured = own.api == UserPortSecurity::Tls;
         let people = if secured {
             BoundPort::bind_tls(config.listen, identity.clone(), PortPurpose::People)?
         } else {

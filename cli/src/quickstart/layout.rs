@@ -331,7 +331,7 @@ impl QuickstartLayout {
         format!(
             "farm = \"{FARM}\"\nmember = {id}\nlisten = \"{}\"\ndata_dir = {}\nstore_dir = {}\n\
              git_dir = {}\nsecrets_dir = {}\npages = \"open\"\npeer_token_file = {}\nlease_ttl = \"{LEASE_TTL}\"\nheartbeat = \"{HEARTBEAT}\"\n\n[peers]\n{peers}\n\
-             [tls]\ndir = {}\nlisten = \"{}\"\npeople = \"plain\"\n",
+             [tls]\ndir = {}\nlisten = \"{}\"\napi = \"plain\"\n",
             self.member(id),
             self.path(&format!("members/{id}")),
             self.path("store"),

@@ -88,7 +88,7 @@ impl AzureBaker {
         Ok(AzureBaker {
             scope: settings.scope()?,
             region: oast_azure::compute::galleries::normalize_region(&settings.region),
-            pause: settings.look_every.duration(),
+            pause: settings.poll_interval.duration(),
             settings: Arc::new(settings.clone()),
             options: Arc::default(),
             preflight: PreflightChecks::new(

@@ -113,7 +113,7 @@ impl AzureProvider {
         owner: FarmOwner,
     ) -> Result<AzureProvider, SettingsError> {
         let (gallery_scope, gallery) = settings.gallery()?;
-        let every = settings.look_every.duration();
+        let every = settings.poll_interval.duration();
         Ok(AzureProvider {
             inner: Arc::new(ProviderInner {
                 looks: InventoryCache::new(azure.clone(), scope.clone(), clock.clone(), every),

@@ -141,7 +141,7 @@ impl GalleryPublisher {
             gallery_scope,
             gallery,
             region: galleries::normalize_region(&settings.region),
-            pause: COPY_PAUSE.min(settings.look_every.duration()),
+            pause: COPY_PAUSE.min(settings.poll_interval.duration()),
             clock: storage.clock.clone(),
             ask: TaskClient(azure),
             storage,

@@ -119,7 +119,7 @@ fn client(
         clock: clock.clone(),
         jitter: Arc::new(RandomJitter),
         polling: PollingPolicy {
-            least: settings.operation_every.duration(),
+            least: settings.operation_poll_interval.duration(),
             ..PollingPolicy::default()
         },
         gate,

@@ -69,12 +69,12 @@ pub struct AzureSettings {
     #[serde(default)]
     pub attestation: AttestationSettings,
     /// Polling interval for fleets. Default 10s, which is close to Azure's rate limit.
-    #[serde(default = "look_every")]
-    pub look_every: TimeSpan,
+    #[serde(default = "poll_interval", alias = "look_every")]
+    pub poll_interval: TimeSpan,
     /// Minimum polling interval for an operation. Default 4s, which Azure's rate limits can
     /// sustain.
-    #[serde(default = "operation_every")]
-    pub operation_every: TimeSpan,
+    #[serde(default = "operation_poll_interval", alias = "operation_every")]
+    pub operation_poll_interval: TimeSpan,
     /// This subscription's rate limits as a multiple of the published ones; Azure raises them on
     /// request. Default and minimum 1. Must match on all workers of a subscription.
     #[serde(default = "as_published")]
@@ -95,11 +95,11 @@ fn keep() -> TimeSpan {
     TimeSpan::from_secs(30 * 24 * 3600)
 }
 
-fn look_every() -> TimeSpan {
+fn poll_interval() -> TimeSpan {
     TimeSpan::from_secs(10)
 }
 
-fn operation_every() -> TimeSpan {
+fn operation_poll_interval() -> TimeSpan {
     TimeSpan::from_secs(4)
 }
 
@@ -312,11 +312,26 @@ mod tests {
     }
 
     #[test]
+    fn the_polling_intervals_keep_their_earlier_names() {
+        for (fleets, operations) in [
+            ("poll_interval", "operation_poll_interval"),
+            ("look_every", "operation_every"),
+        ] {
+            let mut table = json!({"subscription": "s", "group": "g", "gallery": "oast", "region": "westeurope"});
+            table[fleets] = json!("20s");
+            table[operations] = json!("8s");
+            let settings = AzureSettings::read(&table).expect("settings");
+            assert_eq!(settings.poll_interval, TimeSpan::from_secs(20));
+            assert_eq!(settings.operation_poll_interval, TimeSpan::from_secs(8));
+        }
+    }
+
+    #[test]
     fn four_keys_are_enough_and_a_misspelt_one_is_named() {
         let mut table =
             json!({"subscription": "s", "group": "g", "gallery": "oast", "region": "westeurope"});
         let settings = AzureSettings::read(&table).expect("settings");
-        assert_eq!(settings.look_every, TimeSpan::from_secs(10));
+        assert_eq!(settings.poll_interval, TimeSpan::from_secs(10));
         assert!(matches!(
             settings.credential,
             AzureCredential::ManagedIdentity { identity: None }

@@ -529,7 +529,7 @@ fn no_permit_error(wait: Duration) -> AzureError {
         "the farm's own calls have exhausted an Azure rate limit: this call would have to wait for {} s",
         wait.as_secs()
     );
-    AzureError::ours(class, ours::NO_LEAVE, why)
+    AzureError::ours(class, ours::RATE_LIMITED, why)
 }
 
 pub(crate) fn token_error(error: TokenFetchError) -> AzureError {

@@ -169,7 +169,7 @@ pub mod ours {
     /// No token could be fetched.
     pub const NO_TOKEN: &str = "NoToken";
     /// The farm's own calls have exhausted the rate limits.
-    pub const NO_LEAVE: &str = "NoLeave";
+    pub const RATE_LIMITED: &str = "RateLimited";
     /// The request could not be built.
     pub const BAD_REQUEST: &str = "BadRequest";
 }

@@ -27,7 +27,7 @@
 //! | option | meaning |
 //! | --- | --- |
 //! | `name = "for"` | The key's name, if it is not the field's name in camel case. |
-//! | `alias = "most"` | An earlier name of an optional key. It is read, but not printed. |
+//! | `alias = "most"` | An earlier name of the key. It is read, but not printed. |
 //! | `default`, `default = x` | The value of an absent key. |
 //! | `required`, `required_if = x` | Requires a key that would be optional. |
 //! | `only_if = x` | The key is unknown unless the condition holds. |

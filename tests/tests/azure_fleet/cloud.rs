@@ -155,7 +155,7 @@ impl Cloud {
         let at = self.address;
         format!(
             "listen = \"{shown}\"\nregion = \"westeurope\"\n[azure]\nsubscription = \"s\"\ngroup = \"farm\"\ngallery = \"oast\"\nregion = \"westeurope\"\n\
-             subnet = \"{SUBNET}\"\nlook_every = \"200ms\"\noperation_every = \"20ms\"\nlimits_factor = 600\n\
+             subnet = \"{SUBNET}\"\npoll_interval = \"200ms\"\noperation_poll_interval = \"20ms\"\nlimits_factor = 600\n\
              cloud = {{ manager = \"http://{at}\", metadata = \"http://{at}\", analytics = \"http://{at}\" }}\n"
         )
     }

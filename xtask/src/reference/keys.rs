@@ -65,6 +65,9 @@ impl SectionWriter {
         text += "| Key | Type | Description |\n| --- | --- | --- |\n";
         let mut nested = String::new();
         for (key, value) in schema["properties"].as_object().into_iter().flatten() {
+            if value["deprecated"] == true {
+                continue;
+            }
             let path = format!("{path}.{key}");
             let kind = self.type_name(path.trim_start_matches('.'), value, &mut nested);
             let required = match strings(&schema["required"]).contains(&key.as_str()) {

@@ -51,7 +51,7 @@ impl CheckCleanup {
                 problem,
             })?,
             number: number.to_string(),
-            pause: settings.look_every.duration(),
+            pause: settings.poll_interval.duration(),
         })
     }
 

@@ -436,7 +436,7 @@ impl CheckRun<'_> {
             azure: &self.azure,
             scope: &self.scope,
             clock: &*self.process.clock,
-            pause: self.check.settings.look_every.duration(),
+            pause: self.check.settings.poll_interval.duration(),
             set: &set,
         };
         let result = check.run(mode).await;
@@ -682,7 +682,7 @@ impl CheckRun<'_> {
                     "the instance did not start in time: {state}"
                 )));
             }
-            clock.sleep(settings.look_every.duration()).await;
+            clock.sleep(settings.poll_interval.duration()).await;
         }
     }
 

@@ -164,7 +164,7 @@ impl ProviderInner {
         }
         Err(ProviderError {
             kind: ErrorKind::Throttled {
-                retry_after: self.settings.look_every.duration(),
+                retry_after: self.settings.poll_interval.duration(),
             },
             doing: format!("admit an instance of set {}", set.name),
             reason: "its load balancer does not list it yet".to_owned(),

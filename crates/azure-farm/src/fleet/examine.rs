@@ -70,7 +70,7 @@ impl FleetRouter {
                 findings.push(finding);
             }
         }
-        let usual = self.home().inner.settings.look_every.duration() * POLLS;
+        let usual = self.home().inner.settings.poll_interval.duration() * POLLS;
         let mut valid_for = usual.max(INTERVAL_MIN);
         if findings.iter().any(|finding| finding.blocks) {
             valid_for = valid_for.min(BLOCKED_INTERVAL);

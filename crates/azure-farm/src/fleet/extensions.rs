@@ -60,7 +60,7 @@ impl FlexibleSet<'_> {
             return Ok(());
         };
         let is_current = [required, &set.record.options_digest].contains(&&*digest(&known.fleet));
-        let interval = inner.settings.look_every.duration();
+        let interval = inner.settings.poll_interval.duration();
         if !is_current
             || !inner
                 .extension_polls

@@ -89,6 +89,7 @@ impl<'d> MapSchema<'d> {
     pub(crate) fn alias(&mut self, key: &str, alias: &str) {
         let mut schema = self.properties[key].clone();
         schema["description"] = format!("Another name for `{key}`.").into();
+        schema["deprecated"] = true.into();
         self.properties.insert(alias.to_owned(), schema);
     }
 

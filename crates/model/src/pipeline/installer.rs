@@ -31,15 +31,15 @@ const WAIT_MAX: TimeSpan = TimeSpan::from_secs(60 * 60);
     what = "an installer",
     schema = "Installer",
     hint(
-        "iso url path",
-        "it belongs inside: `disc: { url: https://..., sha256: ... }`"
+        "url path",
+        "it belongs inside: `iso: { url: https://..., sha256: ... }`"
     ),
     hint("boot_command command type", "the key is `keys`"),
     hint("http http_directory files", "the key is `answers`")
 )]
 pub struct IsoInstallation {
     /// Installer ISO: `path`, or `url` with a checksum.
-    #[key(FileLocationKeys::FORMAT)]
+    #[key(FileLocationKeys::FORMAT, name = "iso", alias = "disc")]
     pub disc: FilePlace,
     /// Keystrokes in the syntax of Packer's `boot_command`, such as `<esc><wait>auto
     /// url=http://10.0.2.2:8000/preseed.cfg<enter>`.

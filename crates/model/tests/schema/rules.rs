@@ -50,7 +50,7 @@ fn judge(root: &Value, schema: &Value, value: &Value, at: &str, found: &mut Vec<
     for (keyword, rule) in rules {
         let breach = match keyword.as_str() {
             "$schema" | "$id" | "title" | "description" | "definitions" | "default"
-            | "examples" | "then" => false,
+            | "deprecated" | "examples" | "then" => false,
             "$ref" => {
                 let pointer = rule
                     .as_str()

@@ -43,7 +43,7 @@ pub async fn start_worker(farm: &mut Farm, cloud: &Cloud) -> Result<()> {
     let mut azure = written["azure"].as_table().context("[azure]")?.clone();
     redirect(&mut azure, cloud);
     // The simulator's clock runs 600 times as fast.
-    let pace = "look_every = '200ms'\noperation_every = '20ms'\nlimits_factor = 600";
+    let pace = "poll_interval = '200ms'\noperation_poll_interval = '20ms'\nlimits_factor = 600";
     azure.extend(pace.parse::<Table>()?);
     let mut extra = Table::new();
     extra.insert("region".to_owned(), written["region"].clone());

@@ -59,7 +59,7 @@ impl UniformSet<'_> {
         let failed = |problem: AzureError| retry_later(provider_error(&*doing, &problem));
         let wait = |reason: &str| ProviderError {
             kind: ErrorKind::Throttled {
-                retry_after: self.inner.settings.look_every.duration(),
+                retry_after: self.inner.settings.poll_interval.duration(),
             },
             doing: doing.clone(),
             reason: reason.to_owned(),
