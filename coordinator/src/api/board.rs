@@ -24,7 +24,7 @@ impl ApiService {
         asked: &v1::GetBoardRequest,
         patience: Duration,
     ) -> Result<v1::Board, Status> {
-        let team = self.optional_team(&asked.team)?;
+        let team = self.optional_team(caller, &asked.team)?;
         if let Some(team) = &team {
             caller.may(AccessVerb::View, Some(team))?;
         }

@@ -37,7 +37,7 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// How often changes are flushed to the kernel. Changes lost in a crash are indexed again.
 const FLUSH_MS: u64 = 1000;
 /// Version of the key and summary layout. An index with another version is rebuilt.
-const LAYOUT: u32 = 2;
+const LAYOUT: u32 = 3;
 const KEY_SEEN: &[u8] = b"m";
 /// Number of leading digits by which a commit is indexed.
 pub const COMMIT_DIGITS: usize = 7;

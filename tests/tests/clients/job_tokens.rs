@@ -70,7 +70,7 @@ async fn a_service_connection_follows_a_run_beyond_the_life_of_its_token() -> Re
     })?;
     let with = |token: &str| farm.cli().env("OAST_TOKEN", token).run(&["whoami"]);
     // The creation of a token removes the expired ones.
-    with(&first)?.failed(4, &["not known here"])?;
+    with(&first)?.failed(4, &["this token is unknown"])?;
     job.good(&["run", "cancel", run.trim()])?;
     let status = until_blocking("the end of the watch", LIMIT, || {
         Ok(seen(watch.0.try_wait()?, "still running"))

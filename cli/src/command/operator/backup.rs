@@ -223,7 +223,9 @@ async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<P
     }
     let hint = match summary.relies_on {
         Some(_) => "`oast operator store check` says whether the farm still needs them",
-        None => "`oast operator backup create DIR --recheck` fetches the files that the farm still has",
+        None => {
+            "`oast operator backup create DIR --recheck` fetches the files that the farm still has"
+        }
     };
     report::fail_on(&gaps, "the backup lacks", hint)
 }

@@ -37,7 +37,7 @@ impl ApiService {
         caller: ApiCaller,
         request: &v1::GetDeliveryMetricsRequest,
     ) -> Result<v1::DeliveryMetrics, Status> {
-        let team = self.optional_team(&request.team)?;
+        let team = self.optional_team(&caller, &request.team)?;
         if let Some(team) = &team {
             caller.may(AccessVerb::View, Some(team))?;
         }
@@ -114,7 +114,7 @@ impl ApiService {
         };
         let page = self
             .archive
-            .list_by_id(query, caller.own_teams(), collect)?;
+            .list_by_id(query, caller.listed_teams(None), collect)?;
         let summaries: Vec<RolloutSummary> = summaries.into_inner();
         let runs = summaries.iter().filter_map(|one| building_run(view, one));
         let finished_runs = self.archive.summaries::<RunSummary>(runs.map(|id| id.0))?;

@@ -129,7 +129,7 @@ impl ApiService {
         request: &v1::GetPipelineHistoryRequest,
     ) -> Result<v1::Pipeline, Status> {
         let (owner, name) = scoped::split(&request.pipeline);
-        let owner = self.optional_team(owner.unwrap_or_default())?;
+        let owner = self.optional_team(caller, owner.unwrap_or_default())?;
         let team = match owner {
             // Another team's pipeline does not exist for the caller.
             Some(owner) if !caller.finds("pipeline", name, &owner) => {
