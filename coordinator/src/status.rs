@@ -1,7 +1,7 @@
 //! The one place where a domain error becomes a gRPC status.
 //!
 //! Every status carries `google.rpc.ErrorInfo` with a stable reason, so clients need not parse
-//! messages. Retryable errors include a retry delay. [`REASONS`] lists all reasons and docs/api.md
+//! messages. Retryable errors include a retry delay. [`REASONS`] lists all reasons and docs/reference/api.md
 //! explains them; a test keeps the two in sync.
 
 use std::collections::HashMap;
@@ -106,7 +106,7 @@ pub fn error_with_metadata<const N: usize>(
 ) -> Status {
     debug_assert!(
         REASONS.contains(&(reason, code)),
-        "{reason} ({code:?}) belongs in REASONS and docs/api.md"
+        "{reason} ({code:?}) belongs in REASONS and docs/reference/api.md"
     );
     let facts: HashMap<String, String> = facts
         .into_iter()
@@ -348,7 +348,7 @@ mod tests {
 
     #[test]
     fn every_reason_stands_in_the_documentation_with_its_code_and_no_other_does() {
-        let page = include_str!("../../docs/api.md");
+        let page = include_str!("../../docs/reference/api.md");
         let rows = page.lines().filter_map(|line| {
             let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
             let (reason, code) = (cells.next()?.trim_matches('`'), cells.next()?);

@@ -1,4 +1,4 @@
-# A push to main becomes an image and a rollout. It needs oast.yml beside it. See docs/ci.md.
+# A push to main becomes an image and a rollout. It needs oast.yml beside it. See docs/guides/ci.md.
 trigger: [main]
 pr: none
 pool: linux

@@ -1,4 +1,4 @@
-# A step template that runs an Oast pipeline on the checked-out files and ends as the run does. See docs/ci.md.
+# A step template that runs an Oast pipeline on the checked-out files and ends as the run does. See docs/guides/ci.md.
 parameters:
   # The farm's address, such as https://farm.example:7443
   - { name: address, type: string }

@@ -1,4 +1,4 @@
-# A composite action: copy it to .github/actions/oast/action.yml, or to a repository of its own. See docs/ci.md.
+# A composite action: copy it to .github/actions/oast/action.yml, or to a repository of its own. See docs/guides/ci.md.
 name: Oast
 description: Runs an Oast pipeline on the checked-out files and ends as the run does
 inputs:

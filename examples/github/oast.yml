@@ -1,5 +1,5 @@
 # .github/workflows/oast.yml: a pull request gets annotations for mistakes in the pipeline, and a push to main becomes
-# an image and a rollout. It needs action.yml, and the variables OAST_ADDR and OAST_CA_PEM. See docs/ci.md.
+# an image and a rollout. It needs action.yml, and the variables OAST_ADDR and OAST_CA_PEM. See docs/guides/ci.md.
 name: oast
 on:
   pull_request:

@@ -36,7 +36,7 @@ bake:
     - name: site
       copy: { from: web/site, to: /var/www/html, mode: "0644" }
 
-# What does not pass is never published: docs/tests.md.
+# What does not pass is never published: docs/guides/tests.md.
 test:
   - static: {}
   - boot:

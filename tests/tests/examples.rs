@@ -1,7 +1,7 @@
 //! The applications in `examples/`, each from its first push to a broken one.
 //!
 //! [`init`] deploys repositories with the files that `oast init` writes, and [`tutorial`] executes
-//! docs/tutorial.md.
+//! docs/tutorial/production.md.
 
 mod init;
 mod sharing;

@@ -195,7 +195,7 @@ impl Scene {
         .await
     }
 
-    /// Prints the two latencies of docs/performance.md. The second begins when the step starts.
+    /// Prints the two latencies of docs/reference/performance.md. The second begins when the step starts.
     async fn every_host_shows_a_failure(&self) -> Result<()> {
         let commit = self.push(FAILING, "1")?;
         let states = ["failure", "failed", "failed", "FAILED", "failure"];

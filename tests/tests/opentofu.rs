@@ -1,4 +1,4 @@
-//! OpenTofu's azurerm provider creates a scale set in the simulator. Following docs/coming-from.md,
+//! OpenTofu's azurerm provider creates a scale set in the simulator. Following docs/guides/coming-from.md,
 //! Oast adopts it, rolls out and releases it, and OpenTofu never has anything to change.
 
 use std::path::PathBuf;
@@ -71,7 +71,7 @@ fn run_isolated() -> Result<()> {
 
 /// The documented lines for the scale set and for the provider.
 fn documented_settings() -> Result<(String, String)> {
-    let page = std::fs::read_to_string(need::workspace().join("docs/coming-from.md"))?;
+    let page = std::fs::read_to_string(need::workspace().join("docs/guides/coming-from.md"))?;
     ensure!(page.contains(TO_MANUAL), "the page has no `{TO_MANUAL}`");
     let block = |word: &str| {
         let blocks = page.split("```hcl").skip(1);

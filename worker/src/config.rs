@@ -115,7 +115,7 @@ pub struct WorkerConfig {
     pub metrics: MetricsAccess,
     /// Connection to the local cloud, if there is one.
     pub local_cloud: Option<LocalCloudAccess>,
-    /// Azure settings for a worker that publishes images and runs fleets there; see docs/azure.md.
+    /// Azure settings for a worker that publishes images and runs fleets there; see docs/guides/azure.md.
     /// Read at startup.
     pub azure: Option<serde_json::Value>,
     /// Bake settings.

@@ -82,7 +82,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                    what people install: a tarball, a Debian package, a container image
   dashboards       regenerate deploy/grafana/dashboards
   pictures         regenerate docs/pictures from the suite `stories`
-  reference        write docs/configuration.md and docs/keys.md
+  reference        write docs/reference/configuration.md and docs/reference/keys.md
   tidy             only the repository's own rules
   sim [OPTION..]   the farm simulated from many seeds; --seeds N, --from SEED, --seed S for one
                    (with --trace), --bugs for the table of planted bugs

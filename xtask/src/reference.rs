@@ -130,8 +130,8 @@ pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
 
 fn pages(workspace: &CargoWorkspace) -> Result<[(&'static str, String); 2]> {
     Ok([
-        ("docs/configuration.md", configuration(workspace)?),
-        ("docs/keys.md", keys::page(workspace)?),
+        ("docs/reference/configuration.md", configuration(workspace)?),
+        ("docs/reference/keys.md", keys::page(workspace)?),
     ])
 }
 

@@ -16,7 +16,7 @@ pub fn table(path: &Path) -> anyhow::Result<Value> {
     let config: WorkerConfig = load(Some(path), &oast_worker::config::ENV, &process_env)?;
     let missing = || {
         CliError::usage(format!("{} has no [azure] table", path.display()))
-            .hint("see docs/azure.md for an example")
+            .hint("see docs/guides/azure.md for an example")
     };
     Ok(config.azure.ok_or_else(missing)?)
 }

@@ -128,7 +128,7 @@ async fn azure(
     let config: WorkerConfig = load(Some(config), &oast_worker::config::ENV, &process_env)?;
     let Some(table) = &config.azure else {
         let said = "the configuration has no [azure] table".to_owned();
-        let fix = "see docs/azure.md for an example";
+        let fix = "see docs/guides/azure.md for an example";
         return Ok(vec![finding(
             "configuration",
             PreflightOutcome::Failed,

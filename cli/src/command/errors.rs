@@ -1,7 +1,7 @@
 //! `oast errors`: explains error codes offline.
 //!
 //! Codes for files (`OAST-P0101`) are explained where they are defined. The farm's error reasons
-//! (`NOT_FOUND`) are explained by the table in docs/api.md, which an API test keeps complete.
+//! (`NOT_FOUND`) are explained by the table in docs/reference/api.md, which an API test keeps complete.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ use crate::fail::CliError;
 use crate::output::OutputArgs;
 
 /// The page that lists the reasons.
-const API: &str = include_str!("../../../docs/api.md");
+const API: &str = include_str!("../../../docs/reference/api.md");
 
 /// Explain error codes
 #[derive(Debug, clap::Args)]

@@ -61,7 +61,7 @@ pub(super) fn teams(text: &NoticeText, link: &str) -> Value {
     })
 }
 
-/// The event as docs/notifications.md describes it.
+/// The event as docs/guides/notifications.md describes it.
 pub(super) fn webhook(outgoing: &OutgoingNotice<'_>, link: &str) -> Value {
     fn shown(value: Option<&impl ToString>) -> Value {
         value.map(ToString::to_string).into()

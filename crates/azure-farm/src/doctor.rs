@@ -47,7 +47,7 @@ pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding>
         Ok(prepared) => prepared,
         Err(err) => {
             let said = oast_daemon::telemetry::chain(&err).to_string();
-            let fix = "docs/azure.md lists the keys of [azure]";
+            let fix = "docs/guides/azure.md lists the keys of [azure]";
             return vec![finding(
                 "configuration",
                 PreflightOutcome::Failed,

@@ -86,7 +86,7 @@ fn the_backend_conforms_on_azurite_and_keeps_its_signature_secret() {
 #[test]
 fn the_documented_signature_is_the_one_that_azurite_accepts() {
     let (page, signature) = (
-        include_str!("../../../docs/storage.md"),
+        include_str!("../../../docs/operations/storage.md"),
         AzuriteProcess::signature(),
     );
     let (rights, signed) = signature.split_once("&sig=").unwrap();

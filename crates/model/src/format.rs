@@ -14,7 +14,7 @@
 //! ```
 //!
 //! From this, `FileKeys` derives the reader, the printer, the JSON Schema and input substitution.
-//! The first paragraph of the doc comment appears in editors and in `docs/keys.md`, followed by
+//! The first paragraph of the doc comment appears in editors and in `docs/reference/keys.md`, followed by
 //! the default unless the paragraph has its own `Default:`.
 //!
 //! Each new field or variant also needs `#[since(Feature::X)]`; see [`crate::feature::UsesFeatures`].

@@ -100,7 +100,11 @@ fn the_azure_pipeline_is_right() {
 
 #[test]
 fn the_complete_files_in_the_readme_and_the_guides_are_right() {
-    for page in ["README.md", "docs/pipelines.md", "docs/fleets.md"] {
+    for page in [
+        "README.md",
+        "docs/guides/pipelines.md",
+        "docs/guides/fleets.md",
+    ] {
         let text = example(&format!("../{page}"));
         let mut blocks = text
             .split("```yaml\n")

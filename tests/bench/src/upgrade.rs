@@ -1,5 +1,5 @@
 //! `cargo xtask upgrade`: a farm of an earlier version is upgraded while it works, as
-//! docs/operating.md says.
+//! docs/operations/operating.md says.
 //!
 //! ```text
 //! old binary: three members, two workers, a fleet on the local cloud; the cluster version is held

@@ -1,4 +1,4 @@
-//! Executes docs/tutorial.md on a quickstart farm.
+//! Executes docs/tutorial/production.md on a quickstart farm.
 //!
 //! Its `sh` blocks run in one shell, and each `text` block must be in the output of the block before
 //! it. Only addresses, the farm's directory and the way to PostgreSQL's administrator are replaced.
@@ -36,7 +36,7 @@ fn the_tutorial_leads_to_production() -> Result<()> {
     };
     let ports = Ports::block()?;
     let server = DatabaseServer::postgres(ports.at(0))?;
-    let mut page = fs::read_to_string(need::workspace().join("docs/tutorial.md"))?;
+    let mut page = fs::read_to_string(need::workspace().join("docs/tutorial/production.md"))?;
     let addresses = ["127.0.0.1:5432", "127.0.0.1:8081", "127.0.0.1:8082"];
     for (offset, address) in (0..).zip(addresses) {
         page = page.replace(address, &ports.at(offset).to_string());

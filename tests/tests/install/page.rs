@@ -12,7 +12,7 @@ use oast_tests::small::{self, Small};
 
 use super::{InstallMedia, fresh, mistakes, runbooks};
 
-const PAGE: &str = "docs/install.md";
+const PAGE: &str = "docs/operations/install.md";
 const BOOTSTRAP: &str = "Start the members";
 const JOIN: &str = "Join a worker";
 const BAKE: &str = "Bake an image";

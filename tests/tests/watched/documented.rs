@@ -152,8 +152,16 @@ fn documented() -> Result<BTreeMap<String, bool>> {
         root.join("deploy/azure/README.md"),
         root.join("deploy/editors/vscode/README.md"),
     ];
-    for folder in ["docs", "docs/runbooks"] {
-        for entry in fs::read_dir(root.join(folder))? {
+    let folders = [
+        ".",
+        "tutorial",
+        "guides",
+        "operations",
+        "reference",
+        "runbooks",
+    ];
+    for folder in folders {
+        for entry in fs::read_dir(root.join("docs").join(folder))? {
             pages.extend(Some(entry?.path()).filter(is_page));
         }
     }

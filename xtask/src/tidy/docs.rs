@@ -20,11 +20,11 @@ const DECISIONS: &str = "docs/decisions";
 /// The pages that teach. They are read from top to bottom, unlike the others.
 const GUIDES: [&str; 6] = [
     "README.md",
-    "docs/tutorial.md",
-    "docs/concepts.md",
-    "docs/pipelines.md",
-    "docs/fleets.md",
-    "docs/channels.md",
+    "docs/tutorial/production.md",
+    "docs/tutorial/concepts.md",
+    "docs/guides/pipelines.md",
+    "docs/guides/fleets.md",
+    "docs/guides/channels.md",
 ];
 /// The most words in a guide, without its code.
 const GUIDE_WORDS_MAX: usize = 1_500;
@@ -220,12 +220,12 @@ mod tests {
     fn only_the_prose_of_a_guide_is_limited() {
         let long = "word ".repeat(GUIDE_WORDS_MAX + 1);
         let texts = [
-            page("docs/fleets.md", &long),
-            page("docs/keys.md", &long),
+            page("docs/guides/fleets.md", &long),
+            page("docs/reference/keys.md", &long),
             page("README.md", &format!("```\n{long}\n```\n")),
         ];
         let places: Vec<String> = long_guides(&texts).into_iter().map(|p| p.place).collect();
-        assert_eq!(places, ["docs/fleets.md"]);
+        assert_eq!(places, ["docs/guides/fleets.md"]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Tests, on the check's own scale sets, what Oast assumes and Azure does not document
-//! (docs/azure-assumptions.md).
+//! (docs/reference/azure-assumptions.md).
 
 use std::time::Duration;
 

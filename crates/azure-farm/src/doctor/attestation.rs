@@ -44,7 +44,7 @@ pub(super) async fn check(
         let body: Value = serde_json::from_slice(&reply.ok()?.ok()?.body).ok()?;
         let signature = body["signature"].as_str()?;
         if let Err(error) = verifier.verify_any_machine(signature, &nonce).await {
-            let fix = "fleets whose pipeline has `app` need this check; see docs/azure-services.md";
+            let fix = "fleets whose pipeline has `app` need this check; see docs/guides/azure-services.md";
             let text = error.to_string();
             return Some(finding(NAME, PreflightOutcome::Limited, text, Some(fix)));
         }

@@ -1,4 +1,4 @@
-//! What Azure receives when no key is set, as docs/keys.md and docs/azure-settings.md promise, and
+//! What Azure receives when no key is set, as docs/reference/keys.md and docs/reference/azure-settings.md promise, and
 //! the one key that no set can change.
 
 use oast_model::pipeline::OsFamily;

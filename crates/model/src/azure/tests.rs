@@ -6,7 +6,7 @@ use crate::document::CheckedDocument;
 use crate::pipeline::{self, Pipeline};
 use crate::resource::{self, Resource};
 
-const REFERENCE: &str = include_str!("../../../../docs/azure-settings.md");
+const REFERENCE: &str = include_str!("../../../../docs/reference/azure-settings.md");
 
 fn expand(text: &str) -> String {
     let group = "/subscriptions/s/resourceGroups/g/providers/Microsoft";

@@ -15,7 +15,7 @@ use serde_json::{Value, from_value};
 use super::*;
 use crate::fast_copies::{NVME, SCSI, boot_test, copy, early};
 
-/// Source, the bake of a one-line change, and the ledger's commands (docs/performance.md).
+/// Source, the bake of a one-line change, and the ledger's commands (docs/reference/performance.md).
 const REBAKE: Duration = Duration::from_secs(3);
 /// 600 MiB at 60 MiB/s.
 const UPLOAD: Duration = Duration::from_secs(10);
