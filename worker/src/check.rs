@@ -144,7 +144,7 @@ pub async fn pass(
                 clock.sleep(PAUSE).await;
             }
         }
-        let mut last = "no answer".to_owned();
+        let mut last = "no response".to_owned();
         loop {
             let left = limit.saturating_sub(since());
             let asked = since();

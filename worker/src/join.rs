@@ -73,7 +73,7 @@ pub enum WorkerJoinError {
         problem: CertificateProblem,
     },
     /// The farm rejected the join.
-    #[error("{address} refuses: {reason}")]
+    #[error("{address} refused the request: {reason}")]
     Refused {
         /// The member's address.
         address: MemberAddress,
@@ -81,7 +81,7 @@ pub enum WorkerJoinError {
         reason: String,
     },
     /// No member responded.
-    #[error("no member answered within {PATIENCE:?}: {last}")]
+    #[error("no member responded within {PATIENCE:?}: {last}")]
     Silent {
         /// The last attempt and its error.
         last: String,

@@ -104,7 +104,8 @@ async fn authorize(
     match status {
         StatusCode::OK => next.run(request).await,
         StatusCode::UNAUTHORIZED => {
-            let why = "/metrics needs a token that reads the whole farm: `metrics = \"token\"`\n";
+            let why =
+                "/metrics needs a token that can read the whole farm: `metrics = \"token\"`\n";
             (status, [(WWW_AUTHENTICATE, "Bearer")], why).into_response()
         }
         _ => {

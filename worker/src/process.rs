@@ -520,7 +520,12 @@ async fn run_worker(
     let at = config.folder("address");
     std::fs::write(&at, format!("{address}\n"))
         .map_err(|err| WorkerError::Folder { path: at, err })?;
-    info!(worker_id = config.name, incarnation = lock.incarnation(), %address, "Worker runs.");
+    info!(
+        worker_id = config.name,
+        incarnation = lock.incarnation(),
+        %address,
+        "The worker is running."
+    );
     let session = WorkerSession {
         introduction,
         coordinators: addresses,
@@ -566,7 +571,9 @@ fn create_layout(store: &ArtifactStore, tasks: &TaskRegistry) -> Result<(), Work
     started.map_err(WorkerError::Upstream)?;
     match created.recv_timeout(PATIENCE) {
         Ok(Err(StoreError::NoSpace { .. })) | Err(_) => {
-            tracing::warn!("`store_dir` hangs or is full; until it works, only batches can run.");
+            tracing::warn!(
+                "`store_dir` is unresponsive or full; until it recovers, only batches can run."
+            );
             Ok(())
         }
         Ok(created) => Ok(created?),

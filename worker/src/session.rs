@@ -355,7 +355,7 @@ impl WorkerSession {
                 if status.code() == tonic::Code::Unauthenticated
                     || status.code() == tonic::Code::PermissionDenied
                 {
-                    error!(%address, reason = status.message(), "The farm refuses this worker; it needs a valid token in token_file, or a certificate for its own name: `oast worker --join`.");
+                    error!(%address, reason = status.message(), "The farm rejected this worker; it needs a valid token in token_file, or a certificate for its own name: `oast worker --join`.");
                 }
                 return Err(SessionError::Open {
                     address,

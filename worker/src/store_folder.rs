@@ -52,7 +52,7 @@ impl StoreFolder {
                 warn!(%folder, "The farm's store is in a storage account or is moving to one, so this worker now goes through the members. Once it has moved, remove `store_dir` from the worker's configuration.");
             }
             // The next heartbeat's answer repeats the request.
-            Err(err) => error!(error = %chain(&err), "This worker cannot leave `store_dir`."),
+            Err(err) => error!(error = %chain(&err), "This worker cannot stop using `store_dir`."),
         }
     }
 

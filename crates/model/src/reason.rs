@@ -164,11 +164,11 @@ impl fmt::Display for EndReason {
                 producer,
             }) => write!(
                 f,
-                "image `{image}` has no version of commit {commit:.12}, which run {producer} was to build: fix or retry that run, then run this pipeline again"
+                "image `{image}` has no version of commit {commit:.12}, which run {producer} should have built: fix or retry that run, then run this pipeline again"
             ),
             EndReason::Code(ReasonCode::OutdatedWorker { missing }) => write!(
                 f,
-                "the worker rejected the pipeline, but it lacks {missing}, so a newer one reads it again"
+                "the worker rejected the pipeline, but it lacks {missing}, so a newer worker will read it again"
             ),
             EndReason::Code(ReasonCode::ExcludedByPolicy { objection }) => write!(f, "{objection}"),
             EndReason::Code(ReasonCode::PolicyReplacesSettings) => {
@@ -177,10 +177,10 @@ impl fmt::Display for EndReason {
             EndReason::Code(ReasonCode::UnfitSettings { problem }) => write!(f, "{problem}"),
             EndReason::Code(ReasonCode::LastGoodSettings { rollout }) => write!(
                 f,
-                "uses the last good settings, because the newer ones were rolled back in {rollout}"
+                "uses the last stable settings, because newer ones were rolled back in {rollout}"
             ),
             EndReason::Code(ReasonCode::EarlierFleetFailed { fleet }) => {
-                write!(f, "fleet `{fleet}` failed before it")
+                write!(f, "the earlier fleet `{fleet}` failed")
             }
             EndReason::Code(ReasonCode::FleetsIncomplete { cause, fleets }) => {
                 let result = |(fleet, outcome): &(FleetName, FleetOutcome)| {

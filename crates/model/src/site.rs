@@ -85,7 +85,7 @@ pub struct WorkerPlacement {
     /// The worker must be one of these, or a machine of one of these worker fleets. A worker chooses
     /// its region and labels, but its certificate fixes its name. Default: any worker.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[key(ListOf(NameFormat("a worker or worker fleet")).at_most(WORKERS_MAX, "a placement lists at most $MAX workers"))]
+    #[key(ListOf(NameFormat("a worker or worker fleet")).at_most(WORKERS_MAX, "a placement can have at most $MAX workers"))]
     #[since(Feature::Placement)]
     pub workers: Vec<WorkerName>,
 }
@@ -114,7 +114,7 @@ fn check_placement(reader: &mut DocumentReader, node: &YamlNode, placement: &Wor
     } else if no_workers && node.get("workers").is_some() {
         "this placement lists no worker"
     } else if no_regions && no_workers && placement.labels.is_empty() {
-        "this placement requires nothing"
+        "this placement has no requirements"
     } else {
         return;
     };

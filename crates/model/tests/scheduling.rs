@@ -224,7 +224,7 @@ fn a_quota_is_held_by_the_scheduler_and_by_apply() {
     assert_eq!(granted.len(), 2, "its own slot and a borrowed one");
     assert_eq!(
         why(&farm, runs[3]).to_string(),
-        "team `a` holds 2 slots; its quota is 1 and 1 borrowed"
+        "team `a` holds 2 slots; its quota is 1, and it may borrow 1"
     );
     // A leader that does not know better is refused.
     let mut third = granted[0].1.clone();
@@ -425,7 +425,7 @@ fn a_task_that_waits_says_how_many_come_first() {
     farm.turn();
     assert_eq!(
         why(&farm, last).to_string(),
-        "the only worker that can do it is busy; after 1 task of its team in band normal, where the share of 1 other team is due first"
+        "the only worker that can do it is busy; after 1 task of its team at priority normal, where fair sharing puts 1 other team first"
     );
 }
 

@@ -214,7 +214,7 @@ fn pipeline(action: &str, known: ActionContext<'_>) -> Result<HclValue, String> 
                 field(name, known)?
             }
             ActionWord::Bare(name) => call(name, &values, known)?,
-            _ => return Err(format!("`{{{{{action}}}}}` is not understood")),
+            _ => return Err(format!("`{{{{{action}}}}}` cannot be parsed")),
         });
     }
     carried.ok_or_else(|| "`{{}}` is empty".to_owned())
@@ -236,7 +236,7 @@ fn field(written: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
         fields => format!("only {} can be used here", fields.join(", ")),
     };
     Err(format!(
-        "`{{{{ {written} }}}}` is not known: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
+        "`{{{{ {written} }}}}` is unknown: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
     ))
 }
 
@@ -309,7 +309,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
                 .parse()
                 .map_err(|_| "`split` requires an index as its last argument".to_owned())?;
             let part = subject.split(by.as_str()).nth(at).map(HclValue::from);
-            part.ok_or_else(|| format!("`split` finds no part {at}"))
+            part.ok_or_else(|| format!("`split` has no result at index {at}"))
         }
         "template_dir" | "pwd" => Ok(HclValue::from(match known.around.folder {
             "" => ".",

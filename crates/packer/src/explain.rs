@@ -162,7 +162,7 @@ impl ExplainedTemplate {
             let from = build.from.as_deref().unwrap_or("an unavailable base");
             let _ = writeln!(text, "  starts from {from}");
             if !build.packages.is_empty() {
-                let _ = writeln!(text, "  made with {}", build.packages.join(", "));
+                let _ = writeln!(text, "  built with {}", build.packages.join(", "));
             }
             for part in &build.parts {
                 let head = match part.kind.as_str() {

@@ -64,10 +64,10 @@ fn secrets(read: &LoadedTemplate, problems: &mut TemplateProblems) {
             );
         } else if looks_secret(&variable.name) && !variable.is_sensitive && !read.template.is_json {
             let message = format!(
-                "variable `{}` looks secret and is not `sensitive`",
+                "variable `{}` looks like a secret but is not `sensitive`",
                 variable.name
             );
-            let hint = "add `sensitive = true`, so that nothing prints it";
+            let hint = "add `sensitive = true`, so that it is never printed";
             secret(
                 TemplateProblem::refused(variable.span, message).hint(hint),
                 problems,
@@ -154,7 +154,7 @@ fn unused(read: &LoadedTemplate, problems: &mut TemplateProblems) {
     );
     for (root, name, span) in names {
         if !used.contains(&(root.to_owned(), name.clone())) {
-            let message = format!("nothing uses `{root}.{name}`");
+            let message = format!("`{root}.{name}` is never used");
             problems.push(TemplateProblem::reference(span, message).warning());
         }
     }

@@ -165,7 +165,7 @@ pub fn resolve_builds(
                 let problem = match value.find_deferred() {
                     Some(later) => {
                         let reference = later.first_dependency().reference();
-                        let message = format!("which sources are built depends on `{reference}`");
+                        let message = format!("the list of sources depends on `{reference}`");
                         TemplateProblem::expression(span, message).hint("give it a value")
                     }
                     None => {
@@ -449,7 +449,7 @@ fn choose<'a>(
 
 fn too_large(template: &ParsedTemplate, builds: usize, first: &str) -> TemplateProblem {
     let message = format!(
-        "{builds} builds with all their provisioners and post-processors are more than {PARTS_MAX} parts, or {STEPS_MAX} steps"
+        "{builds} builds with all their provisioners and post-processors exceed {PARTS_MAX} parts or {STEPS_MAX} steps"
     );
     let hint = format!("a pipeline builds one image: name its build, such as `only: [{first}]`");
     TemplateProblem::new(DiagnosticCode::TooLarge, template.start(), message).hint(hint)
@@ -514,7 +514,7 @@ fn report_unmatched_filter(
             let message = format!("`only` names `{only}`, but no build has that name");
             let shown = names.iter().filter(|name| !name.contains("{{"));
             let shown: Vec<&str> = shown.take(20).map(String::as_str).collect();
-            let hint = format!("there are: {}", shown.join(", "));
+            let hint = format!("the builds are: {}", shown.join(", "));
             problems.push(TemplateProblem::reference(span, message).hint(hint));
         }
     }

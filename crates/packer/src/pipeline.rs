@@ -35,7 +35,7 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
         let others: Vec<&str> = others.filter(|name| *name != recipe.name).collect();
         let _ = writeln!(
             text,
-            "    # One pipeline makes one image. The others: {}",
+            "    # One pipeline builds one image. The others: {}",
             others.join(", ")
         );
         let _ = writeln!(text, "    only: [{}]", json!(recipe.name));
@@ -51,7 +51,7 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
     if !refused.is_empty() {
         let _ = writeln!(
             text,
-            "    # Nothing here does the same.\n    except: [{}]",
+            "    # Oast has no equivalent for these.\n    except: [{}]",
             refused.join(", ")
         );
     }
@@ -83,7 +83,7 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
         let place = download(file).replace('`', "");
         let _ = writeln!(
             text,
-            "    # Workers do not have it; say where they get it:\n    # {place}"
+            "    # Workers do not have this file; specify where to download it:\n    # {place}"
         );
     }
     let errors = read
@@ -99,7 +99,7 @@ pub fn sections(read: &LoadedTemplate, path: &str, name: &str) -> String {
         })
         .collect();
     if !errors.is_empty() {
-        text.push_str("\n# Not done here; `oast packer lint` says what to do:\n");
+        text.push_str("\n# Not supported; `oast packer lint` shows what to do:\n");
         text.push_str(&errors.join("\n"));
         text.push('\n');
     }

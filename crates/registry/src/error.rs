@@ -21,7 +21,7 @@ pub enum RegistryError {
         response: String,
     },
     /// The rate limit lasted longer than the client waits.
-    #[error("the registry's rate limit is reached ({response})")]
+    #[error("the registry's rate limit was reached ({response})")]
     RateLimited {
         /// The registry's status and explanation.
         response: String,

@@ -234,7 +234,7 @@ fn a_rate_limit_and_a_substituted_manifest_are_named() {
     let repository = puller.open(&server.url(""), "web", None);
     assert_eq!(
         repository.resolve("1", "amd64").unwrap_err().to_string(),
-        "the registry's rate limit is reached (429 Too Many Requests: pull limit reached)"
+        "the registry's rate limit was reached (429 Too Many Requests: pull limit reached)"
     );
     let error = repository
         .resolve(&digest::of(b"other"), "amd64")

@@ -153,7 +153,7 @@ fn run_step(
         state = None;
     }
     if end == SystemEnd::Restart && exit.success() {
-        note("the system restarts");
+        note("the system is restarting");
         for (place, options) in [("/run", "mode=0755"), ("/dev/shm", "mode=1777")] {
             mounting::tmpfs(Path::new(place), options, MountFlags::empty())?;
         }
@@ -262,7 +262,7 @@ fn check_shutdown_hooks(
             );
             return Err(SyscallError::refused(BOOT_CALL, "the image's systemd", why));
         }
-        note(&format!("{early}, and starts again"));
+        note(&format!("{early}, and is starting again"));
     }
     Ok(())
 }
@@ -316,7 +316,7 @@ fn wait_for_listeners(
     {
         let missing = missing().join(", ");
         note(&format!(
-            "no service listens on {missing}, as one did after the previous step"
+            "no service is listening on {missing}, although one was after the previous step"
         ));
     }
     Ok(())
@@ -393,7 +393,7 @@ fn shut_down(
         Some(SystemEnd::Crash) => Err(supervisor.failure("it ended unexpectedly")),
         Some(end) => Ok((state, end)),
         None => Err(supervisor.failure(&format!(
-            "it did not shut down within {} s; a service does not stop",
+            "it did not shut down within {} s; a service failed to stop",
             SERVICES_MS / 1_000
         ))),
     }

@@ -155,7 +155,7 @@ fn describe(process: u32) -> Option<String> {
         false => format!(" and may not have finished writing {}", files.join(", ")),
     };
     Some(format!(
-        "oast: ending `{}`, which outlived the step's command{detail}; to let it finish, `wait` for it",
+        "oast: terminating `{}`, which outlived the step's command{detail}; to let it finish, `wait` for it",
         name.trim_end()
     ))
 }

@@ -285,7 +285,7 @@ fn enter_root(spec: &SandboxSpec, stage: &StagedMounts) -> Result<(), SyscallErr
             };
             rustix::mount::mount("overlay", &root, "overlay", MountFlags::empty(), &*data)
                 .at("mount overlay with upper", shown)
-                .map_err(|fault| fault.hint("the kernel's log says more; the directory's file system must support user.* attributes"))?;
+                .map_err(|fault| fault.hint("the kernel's log has details; the directory's file system must support user.* attributes"))?;
         }
         // Add our own mount over the staged one, which is locked in place.
         None => {

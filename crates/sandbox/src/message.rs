@@ -114,7 +114,7 @@ impl std::fmt::Display for SandboxExit {
         match self {
             Self::Code(code) => write!(f, "exit code {code}"),
             Self::Signal(signal) => write!(f, "killed by signal {signal}"),
-            Self::Memory => f.write_str("killed: it used more memory than a step may"),
+            Self::Memory => f.write_str("killed: it used more memory than a step is allowed"),
         }
     }
 }

@@ -390,7 +390,7 @@ impl ProxyState {
     fn record_refusal(&self, refused: RefusedDestination) {
         self.refused.fetch_add(1, Ordering::Relaxed);
         warn!(destination = %refused.destination, address = %refused.address, why = %refused.why,
-            "a step may not connect there");
+            "a step may not connect to that address");
         let mut kept = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.len() == KEPT_REFUSALS {
             kept.pop_front();

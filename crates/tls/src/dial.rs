@@ -55,7 +55,7 @@ pub enum DialError {
     Roots(#[from] FileError),
     /// No CA is configured.
     #[error(
-        "no authority is known: pass the farm's with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
+        "no certificate authority is configured: pass the farm's with `--ca FILE`, or save it: `oast context set NAME --addr ADDRESS --ca FILE`"
     )]
     NoRoots,
     /// The pin is malformed.

@@ -511,7 +511,7 @@ fn check_name(
     };
     if name.role() != options.role {
         return Err(unfit(format!(
-            "is a {}'s, and this process is a {}",
+            "belongs to a {}, but this process is a {}",
             name.role(),
             options.role
         )));
@@ -520,7 +520,7 @@ fn check_name(
         && farm != name.farm()
     {
         return Err(unfit(format!(
-            "belongs to the farm `{}`, and this process is configured for `{farm}`",
+            "belongs to the farm `{}`, but this process is configured for `{farm}`",
             name.farm()
         )));
     }
@@ -528,7 +528,7 @@ fn check_name(
         && wanted != name.name()
     {
         return Err(unfit(format!(
-            "is {}'s, and this process is configured as `{wanted}`",
+            "belongs to {}, but this process is configured as `{wanted}`",
             name.short()
         )));
     }
@@ -550,7 +550,7 @@ fn read_issuer(
         return Err(TlsIdentityError::Unfit {
             path: path.to_owned(),
             what: format!(
-                "is {}, and this member is {member}: an issuer belongs to one member",
+                "is {}, but this member is {member}: an issuer belongs to one member",
                 issuer.name()
             ),
         });

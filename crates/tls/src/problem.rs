@@ -14,7 +14,7 @@ use super::name::{CertificateName, CertificateRole};
 pub enum CertificateProblem {
     /// The certificate has expired.
     #[error(
-        "{whose} expired at {at}, and the local time is {now}: renew it (`oast operator pki issue`, or rejoin the worker), or correct the clock"
+        "{whose} expired at {at}, but the local time is {now}: renew it (`oast operator pki issue`, or rejoin the worker), or correct the clock"
     )]
     Expired {
         /// The certificate's owner.
@@ -26,7 +26,7 @@ pub enum CertificateProblem {
     },
     /// The certificate is not yet valid.
     #[error(
-        "{whose} is not valid before {at}, and the local time is {now}: correct the clock of this machine or of the one that signed it"
+        "{whose} is not valid before {at}, but the local time is {now}: correct the clock of this machine or of the one that signed it"
     )]
     NotYet {
         /// The certificate's owner.
@@ -301,12 +301,12 @@ fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
             "the peer does not trust the certificate's issuer; it rejected {shown}: both must belong to the same farm, and its ca.pem must hold this authority"
         ),
         AlertDescription::AccessDenied => format!(
-            "the peer does not accept this certificate; it rejected {shown}: its log says why (another farm, or a role that may not do this)"
+            "the peer does not accept this certificate; it rejected {shown}: its log shows why (another farm, or a role that may not do this)"
         ),
         AlertDescription::CertificateRequired => format!(
             "the peer requires a certificate; it rejected {shown}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
         ),
-        other => format!("the peer rejected {shown}: {other:?}; its log says why"),
+        other => format!("the peer rejected {shown}: {other:?}; its log shows why"),
     }
 }
 

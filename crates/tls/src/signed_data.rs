@@ -31,7 +31,7 @@ pub enum SignedMessageError {
     #[error("its signature is wrong, or does not use SHA-2")]
     Signature,
     /// More intermediate certificates may help.
-    #[error("its signer's certificate does not lead to a trusted root")]
+    #[error("its signer's certificate does not chain to a trusted root")]
     UnknownIssuer,
     #[error("its signer's certificate is not valid: {0}")]
     Chain(String),

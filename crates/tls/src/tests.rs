@@ -563,7 +563,7 @@ fn an_identity_of_another_role_farm_or_name_is_refused_at_the_start() {
             CertificateRole::Member,
             None,
             None,
-            "is a worker's, and this process is a member",
+            "belongs to a worker, but this process is a member",
         ),
         (
             CertificateRole::Worker,

@@ -450,7 +450,7 @@ macro_rules! text_forms {
 text_forms! {
     TimeSpan "a duration in quotes, such as \"30s\"";
     ByteSize "a size in quotes, such as \"4GiB\"";
-    CountOrPercent "a count such as 2, or a share such as \"25%\"";
+    CountOrPercent "a count such as 2, or a percentage such as \"25%\"";
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl Story {
     async fn pushes_that_change_nothing_are_skipped(&self) -> Result<()> {
         for (message, path, reason) in [
             ("explain", "docs/a.md", "the changed files"),
-            ("tidy\n\n[skip ci]", "notes", "asks to skip"),
+            ("tidy\n\n[skip ci]", "notes", "skip directive"),
         ] {
             let commit = self.copy.commit(message, &[(path, "text")])?;
             self.push("HEAD:main")?;

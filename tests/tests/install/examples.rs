@@ -116,7 +116,7 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
             "The member is running|Requesting a member id",
         )
     } else {
-        ("worker", "/etc/oast/worker.toml", "Worker runs")
+        ("worker", "/etc/oast/worker.toml", "The worker is running")
     };
     let mut config = Table::new();
     if !has("farm") && !has("coordinators") {

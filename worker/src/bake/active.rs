@@ -225,13 +225,13 @@ impl<'a> ActiveBake<'a> {
         }
         if named.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, which was baked on Azure and has its files only there; set `engine: azure-vm`"
+                "{by} names {image}@{channel}, which was baked on Azure and whose files exist only there; set `engine: azure-vm`"
             )));
         }
         let (required, actual) = (self.request.bake.arch, named.image.arch);
         if required != actual {
             return Err(AttemptError::failed(format!(
-                "{by} names {image}@{channel}, which is for {}, and this bake is for {}",
+                "{by} names {image}@{channel}, which is for {}, but this bake is for {}",
                 actual.as_str(),
                 required.as_str()
             )));

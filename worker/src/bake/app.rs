@@ -139,7 +139,7 @@ fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
     require(
         format!("[ \"$(uname -m)\" = {architecture} ]"),
         format!(
-            "the guest daemon is for {architecture}, and the image is not: correct `bake.arch`"
+            "the guest daemon is for {architecture}, but the image is not: correct `bake.arch`"
         ),
     );
     require(
@@ -171,7 +171,7 @@ fn daemon_for(daemon: Option<GuestDaemon>, arch: Arch) -> Result<GuestDaemon, At
     };
     if daemon.architecture != wanted {
         return Err(AttemptError::failed(format!(
-            "`app` needs the guest daemon for {0}, and this worker's is for {1}; bake on a worker that runs on {0}, or change `bake.arch`",
+            "`app` needs the guest daemon for {0}, but this worker's is for {1}; bake on a worker that runs on {0}, or change `bake.arch`",
             arch.as_str(),
             daemon.architecture
         )));
@@ -195,7 +195,7 @@ impl ActiveBake<'_> {
     pub(super) fn container_config(&self, name: &str) -> Result<&ContainerConfig, AttemptError> {
         self.stage_config(name).ok_or_else(|| {
             AttemptError::failed(format!(
-                "`app` names the stage `{name}`, which the bake lacks"
+                "`app` names the stage `{name}`, which the bake does not define"
             ))
         })
     }

@@ -185,7 +185,7 @@ impl IsoInstaller<'_> {
             monitor.send_key_action(*one, pace, clock).await?;
         }
         if last > 0 {
-            self.log("all keystrokes are sent; the installer is running");
+            self.log("all keystrokes were sent; the installer is running");
         }
         let runs = monitor.exit_on_reboot().await?;
         if runs {

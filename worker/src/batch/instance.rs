@@ -130,9 +130,9 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         }
         self.admit(&healthy).await?;
         Ok(match (&self.work.batch.image, &self.acted_on) {
-            (Some(image), Some(_)) => format!("runs {} and serves", image.version),
-            (Some(image), None) => format!("ran {} already and serves", image.version),
-            (None, _) => "started again and serves".to_owned(),
+            (Some(image), Some(_)) => format!("runs {} and is in service", image.version),
+            (Some(image), None) => format!("already ran {} and is in service", image.version),
+            (None, _) => "restarted and is in service".to_owned(),
         })
     }
 
@@ -228,7 +228,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     async fn wait_after_refusal(&self, refused: ChangeRefusal) -> Result<(), InstanceFailure> {
         match refused {
             ChangeRefusal::Look(reason) => {
-                self.log(&format!("changed meanwhile, looking again: {reason}"));
+                self.log(&format!("changed concurrently; checking again: {reason}"));
                 self.conflict.get_or_init(|| reason);
                 // The stream's next item is newer than the rejection, or else the call is repeated
                 // and rejected again.
@@ -271,7 +271,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             match self.drain(&seen).await {
                 Ok(_) => {
                     self.stop_services(&seen, GuestMode::Standby, true).await?;
-                    return Ok("stands by".to_owned());
+                    return Ok("is on standby".to_owned());
                 }
                 Err(refused) => self.wait_after_refusal(refused).await?,
             }
@@ -374,7 +374,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         let (if_match, replaced) = (Some(etag.clone()), seen.replaced);
         match (&self.work.batch.order.action, &self.work.image) {
             (BatchAction::Deploy(version), Some(image)) => {
-                self.log(&format!("replace by {version}"));
+                self.log(&format!("replacing with {version}"));
                 // The first operation of this task may have made the outdated machine.
                 let verb = self.outdated.map(|count| format!("reimage-{count}"));
                 let target = self.target(verb.as_deref().unwrap_or("reimage"), if_match);
@@ -384,7 +384,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 self.acted_on = Some(Some(etag).filter(|etag| *etag != now.etag));
             }
             (BatchAction::Restart, _) => {
-                self.log("start again");
+                self.log("restarting");
                 let target = self.target("restart", if_match);
                 let now = self.work.call(|| provider.restart(&target)).await?;
                 self.acted_on = Some(Some(etag).filter(|etag| *etag != now.etag));

@@ -81,7 +81,7 @@ pub async fn start_app(
         told("app: its services run".to_owned());
     } else if !missing.is_empty() {
         told(format!(
-            "warning: the services did not start, and the test gives them no {missing}; add `settings` to the test"
+            "warning: the services did not start, and the test does not provide {missing}; add `settings` to the test"
         ));
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
@@ -271,7 +271,7 @@ mod tests {
         let rest = result.unwrap();
         assert_eq!(rest.checks, [ImageCheck::Command("id".to_owned())]);
         assert_eq!(rest.allow_failed_units, ["app-web.service"]);
-        assert!(said.contains("gives them no DB"), "{said}");
+        assert!(said.contains("does not provide DB"), "{said}");
         assert!(said.contains("tcp :80 is skipped"), "{said}");
     }
 }

@@ -431,7 +431,8 @@ fn dropped_notice(counts: BTreeMap<String, u64>) -> Option<v1::FleetLogNotice> {
             .map(|(name, count)| format!("{name} ({count})")),
     );
     let text = format!(
-        "dropped {dropped} lines that arrived too fast, of {names}; select fewer instances or units"
+        "dropped {dropped} lines that arrived too fast from {names}; \
+         select fewer instances or units"
     );
     (dropped > 0).then(|| v1::FleetLogNotice {
         dropped,

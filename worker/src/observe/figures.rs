@@ -228,7 +228,7 @@ async fn ask(
         );
     };
     let Some(text) = warm.expand(&query.query, QueryLanguage::PromQl) else {
-        return unknown("the query names instances, and none has warmed up");
+        return unknown("the query refers to instances, but none has warmed up yet");
     };
     match server.query(&text).await {
         MetricSample::Value(value) => {
@@ -237,7 +237,7 @@ async fn ask(
             let parsed = text.parse().map(QueriedLoad::Value);
             parsed.unwrap_or_else(|_| unknown(&format!("the query gives {value}")))
         }
-        MetricSample::Empty => unknown("the query has no value"),
+        MetricSample::Empty => unknown("the query returned no value"),
         MetricSample::Nothing(why) => QueriedLoad::Unknown(why),
     }
 }

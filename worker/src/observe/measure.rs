@@ -259,7 +259,7 @@ impl GateHistory {
                 let (good, words) = probe::within(gate, value);
                 return self.hold(place, gate, good, words, now);
             }
-            MetricSample::Empty => "the query has no value".to_owned(),
+            MetricSample::Empty => "the query returned no value".to_owned(),
             MetricSample::Nothing(why) => why,
         };
         self.held.remove(&place);
@@ -285,7 +285,7 @@ impl GateHistory {
         let since = *self.held.entry(place).or_insert(now);
         let held = now.saturating_sub(since);
         if held < gate.hold.duration() {
-            let words = format!("{words}, good for {} s of {}", held.as_secs(), gate.hold);
+            let words = format!("{words}, passing for {} s of {}", held.as_secs(), gate.hold);
             return (GateOutcome::Unknown, words);
         }
         (GateOutcome::Open, words)
@@ -319,13 +319,13 @@ impl GateHistory {
         let (old, new) = (since(0), since(1));
         let floor = gate.floor.as_ref().map_or(FLOOR, Decimal::value);
         let words = format!(
-            "{} of {} requests failed, {} of {} on the version before",
+            "{} of {} requests failed, {} of {} on the previous version",
             new.errors, new.requests, old.errors, old.requests
         );
         let outcome = match compare(old, new, floor) {
             CanaryComparison::Unknown(known) => {
                 let part = (known * 100.0).floor();
-                let words = format!("{words}: {part} % of what a judgement needs");
+                let words = format!("{words}: {part} % of the data needed for a result");
                 return (GateOutcome::Unknown, words);
             }
             CanaryComparison::Same => GateOutcome::Open,

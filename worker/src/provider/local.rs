@@ -209,7 +209,7 @@ impl FleetProvider for LocalProvider {
         Err(ProviderError {
             kind: ErrorKind::Denied,
             doing,
-            reason: "it was not made by this instance for this connection".to_owned(),
+            reason: "it was not created by this instance for this connection".to_owned(),
         })
     }
 

@@ -108,7 +108,7 @@ fn check_needs(
         return Ok(());
     };
     let problems = needs.vm_agent.iter().map(|setting| {
-        format!("waagent has to run for {setting}, but {why} (fix: install and enable it, or remove the setting)")
+        format!("waagent must run for {setting}, but {why} (fix: install and enable it, or remove the setting)")
     });
     let reason = "the image has no working VM agent";
     reject(attempt, 0, reason, problems.collect())

@@ -176,7 +176,7 @@ impl MemberConnection {
             let now = self.clock.monotonic();
             if now.saturating_sub(*failing_since.get_or_insert(now)) >= patience {
                 return Err(RemoteStoreError(format!(
-                    "no member answered within {} s; the last was {member}: {last}",
+                    "no member responded within {} s; the last was {member}: {last}",
                     patience.as_secs()
                 )));
             }

@@ -97,7 +97,7 @@ impl CacheSharing {
                 Err(status) if status.code() == Code::InvalidArgument && !has_warned => {
                     has_warned = true;
                     let reason = status.message();
-                    warn!(reason, "The leader refuses `share_cache`; correct it.");
+                    warn!(reason, "The leader rejected `share_cache`; correct it.");
                 }
                 Err(status) => debug!(reason = status.message(), "Cannot announce the cache."),
                 Ok(()) => {}
@@ -192,7 +192,7 @@ impl NearbyReader {
     fn avoid(&self, holder: SocketAddr, reason: &str) {
         let failed = (None, self.sharing.clock.monotonic());
         if !matches!(self.holders().insert(holder, failed), Some((None, _))) {
-            warn!(%holder, reason, "A nearby worker's cache does not work; fetching from the members.");
+            warn!(%holder, reason, "A nearby worker's cache is not working; fetching from the members.");
         }
     }
 }

@@ -87,7 +87,7 @@ impl EvidenceWriter {
         let waiting = timeout(&*self.clock, OPTIONAL_LOG_PATIENCE, finished);
         match waiting.await {
             Ok(Ok(())) => Ok(()),
-            _ => Err("the store does not respond".to_owned()),
+            _ => Err("the store is not responding".to_owned()),
         }
     }
 }

@@ -273,7 +273,7 @@ impl LogInner {
     /// Uploads new lines to the remote store. False if there is no uploader.
     fn upload(&self) -> bool {
         if let Err(err) = self.leave_folder() {
-            warn!(error = %chain(&err), "The log of an attempt cannot leave `store_dir`.");
+            warn!(error = %chain(&err), "The log of an attempt cannot be moved from `store_dir`.");
         }
         let mut uploader = locked(&self.uploader);
         let Some(uploader) = uploader.as_mut() else {

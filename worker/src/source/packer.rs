@@ -83,7 +83,7 @@ pub(super) fn fill(
         Ok(Some(expanded)) => {
             let steps = expanded.bake.steps.len();
             note(format!(
-                "{} is {steps} steps over {}",
+                "{} has {steps} steps and starts from {}",
                 expanded.name, expanded.bake.from
             ));
             expanded.notes.into_iter().for_each(note);

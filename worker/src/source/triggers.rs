@@ -97,7 +97,7 @@ fn objection(starts: &StartConditions, event: GitEvent<'_>) -> Option<String> {
     // A skipped run passes a required status, so a pull request must not skip itself this way.
     let is_skipped = event.asks_to_skip && !event.is_pull_request;
     (is_skipped && left.iter().all(|git| git.skip_ci))
-        .then(|| "the commit message asks to skip the run".to_owned())
+        .then(|| "the commit message contains a skip directive".to_owned())
 }
 
 #[cfg(test)]

@@ -87,7 +87,11 @@ pub async fn the_next_step_finds_the_system_as_it_was(bench: &Bench) -> Result<(
     let done = bench.bake(&(first + &step("", command))).await?;
     done.image()?;
     ensure!(done.made() == [4], "it resumes a cached layer");
-    ensure!(!done.log.contains("no service listens"), "{}", done.log);
+    ensure!(
+        !done.log.contains("no service is listening"),
+        "{}",
+        done.log
+    );
     let wanted = "served\nkept\nkept\nran\nactive\nactive\ninactive\nran\nran\nenabled\n";
     contains(&done.text(4, "srv/seen")?, &[wanted])?;
 
@@ -116,7 +120,7 @@ pub async fn a_reboot_ends_the_script_and_starts_enabled_units(bench: &Bench) ->
     let done = bench.bake(&pipeline).await?;
     done.image()?;
     contains(&done.text(7, "srv/seen")?, &["5\n"])?;
-    contains(&done.log, &["the system restarts", "ended the script"])
+    contains(&done.log, &["the system is restarting", "ended the script"])
 }
 
 pub async fn sudo_login_shells_and_services_use_the_proxy(bench: &Bench) -> Result<()> {

@@ -201,9 +201,9 @@ pub async fn an_emulated_installer_leaves_a_base(bench: &Bench) -> Result<()> {
     contains(
         &done.log,
         &[
-            "the installer reads /answers",
+            "the installer is reading /answers",
             "it is written",
-            "all keystrokes are sent",
+            "all keystrokes were sent",
         ],
     )?;
     ensure!(

@@ -84,7 +84,7 @@ pub async fn an_operation_fails_its_step_unless_it_is_ignored_or_the_image_is_ol
     let done = bake(bench, &keys, &careful, Given::default()).await?;
     done.image()?;
     ensure!(done.text(2, "srv/done")? == "done\n");
-    contains(&done.log, &["lets it have no effect"])?;
+    contains(&done.log, &["allows it to be ignored"])?;
     let keys = format!("ignoreKernelOperations: [{kinds}]");
     let failure = bake(bench, &keys, &careful, older()).await?.failure()?;
     contains(&failure, &["list `containers` in"])?;

@@ -161,7 +161,10 @@ impl ValueFormat<Vec<BuildStage>> for StagesFormat {
         let mut stages = Vec::new();
         reader.table(node, "`stages`", |reader, key, value| {
             if let Err(error) = crate::names::check(&key.text) {
-                let message = format!("`{}` cannot name a stage: {error}", shorten(&key.text));
+                let message = format!(
+                    "`{}` is not a valid stage name: {error}",
+                    shorten(&key.text)
+                );
                 reader.error(DiagnosticCode::Name, key.place, message);
             }
             let mut stage = BuildStage::FORMAT.read(reader, value)?;
@@ -226,11 +229,11 @@ fn report_cycle(reader: &mut DocumentReader, stages: &YamlNode, cycle: &[StageNa
     let (message, hint) = match cycle {
         [_] => (
             format!("stage `{first}` depends on itself"),
-            "name another stage; a step already sees the files of its own stage",
+            "name another stage; a step already has the files of its own stage",
         ),
         _ => (
             format!("the stages form a cycle: {} -> {first}", cycle.join(" -> ")),
-            "move what they share into a stage that needs none of them",
+            "move their shared steps into a stage that needs none of them",
         ),
     };
     let place = place.unwrap_or(stages.place);

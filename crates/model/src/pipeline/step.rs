@@ -412,7 +412,7 @@ fn check_secrets(reader: &mut DocumentReader, node: &YamlNode, keys: &ActionKeys
     extend = key_count(2, 2),
     if_text(
         DiagnosticCode::Secret,
-        "a secret needs its name and the way in which the step receives it",
+        "a secret needs a name and either `env` or `file`",
         "write `- { name: NAME, env: VARIABLE }`; set the value with `oast secret set NAME --team TEAM`"
     ),
     hint(

@@ -95,7 +95,7 @@ fn check_variable(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
 
 fn check_file(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if !is_setting_name(&key.text) {
-        let message = format!("`{}` is not a file's name", shorten(&key.text));
+        let message = format!("`{}` is not a file name", shorten(&key.text));
         let hint = "use letters, digits, `_`, `-` and `.`; the file is in /run/oast/files";
         reader.error_hint(DiagnosticCode::Path, key.place, message, hint);
     }

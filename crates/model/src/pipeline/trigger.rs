@@ -33,7 +33,10 @@ pub enum PipelineTrigger {
         what = "a base trigger",
         schema = "BaseTrigger",
         nullable,
-        hint("*", "write `- base: {}`: `bake.from` and the copies say which images")
+        hint(
+            "*",
+            "write `- base: {}`: `bake.from` and the copies determine the images"
+        )
     )]
     #[since(Feature::BaseTriggers)]
     Base,

@@ -280,7 +280,7 @@ pub(super) fn check_host_is_known(
             "write the clone URL that the host shows; a local path also needs `host.api`",
         ),
         (false, false) => (
-            "`url` does not show which product that is",
+            "the kind of host cannot be determined from `url`",
             "add `host: { kind: KIND }` with github, azure-devops, gitlab, bitbucket or gitea",
         ),
     };
@@ -335,7 +335,7 @@ fn read_api(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     // Do not echo the URL: it may contain a token.
     let message = "an API's address must be an HTTP or HTTPS URL without credentials or a query";
-    let hint = "write it like https://git.example.com/api/v1, and put the token in `token`";
+    let hint = "write it as https://git.example.com/api/v1, and put the token in `token`";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

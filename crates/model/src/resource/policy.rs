@@ -83,7 +83,7 @@ pub struct AcceptedSources {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[key(
         ListOf(ScopedNameFormat("a repository's name"))
-            .at_most(100, "a policy lists at most $MAX repositories")
+            .at_most(100, "a policy can have at most $MAX repositories")
     )]
     #[since(Feature::FleetPolicies)]
     pub repositories: Vec<RepositoryName>,

@@ -62,7 +62,7 @@ fn read_origin(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     }
     // Do not echo the URL: it may contain a password.
     let message = "an LFS server's address can have only a scheme, a host and a port";
-    let hint = "write it like https://lfs.example.com; .lfsconfig has the path";
+    let hint = "write it as https://lfs.example.com; the path comes from .lfsconfig";
     reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     None
 }

@@ -241,7 +241,7 @@ pub(super) fn check_uniform_maximum(
     let is_too_large = |set: &&ScaleSet| set.reach.is_some_and(|reach| reach.most > limit);
     for set in sets.iter().filter(is_too_large) {
         let name = &set.name;
-        let message = format!("the Uniform set `{name}` can have a `maxCount` of {limit} at most");
+        let message = format!("the Uniform set `{name}` can have a `maxCount` of at most {limit}");
         let hint = "spread the instances over several sets, or remove `orchestration`";
         let place = fleet.place_of("sets");
         reader.error_hint(DiagnosticCode::OutOfRange, place, message, hint);
@@ -254,7 +254,7 @@ pub(super) fn check_uniform_maximum(
     what = "`metrics`",
     hint(
         "url",
-        "write `metrics: { port: 3000, path: /metrics }`; each instance reads its own"
+        "write `metrics: { port: 3000, path: /metrics }`; each instance scrapes its own endpoint"
     )
 )]
 pub struct MetricsEndpoint {

@@ -179,7 +179,7 @@ fn check_quota(reader: &mut DocumentReader, node: &YamlNode, quota: &TeamQuota) 
             "write `quota: { slots: 4, borrow: 2 }`",
         ),
         None if quota.instances.is_none() && quota.storage.is_none() => (
-            "this quota limits nothing",
+            "this quota sets no limit",
             "set `slots`, `instances` or `storage`, or remove `quota`",
         ),
         _ => return,
@@ -282,7 +282,7 @@ fn read_group(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 fn check_member(reader: &mut DocumentReader, node: &YamlNode, _: &str, group: &Option<String>) {
     if node.get("user").is_some() && group.is_some() {
         let message = "a member must be a user or a group, not both";
-        let hint = "write two members";
+        let hint = "list them as two members";
         reader.error_hint(DiagnosticCode::Contradiction, node.place, message, hint);
     }
 }

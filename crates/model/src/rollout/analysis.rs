@@ -101,7 +101,7 @@ pub fn judge_canary(gate: &CompareGate, evidence: &CanaryEvidence) -> (GateOutco
             GateOutcome::Unknown,
             format!("measuring for {}s", period.as_secs()),
         ),
-        (None, None, Some(doubt)) => (GateOutcome::Unknown, format!("measuring longer: {doubt}")),
+        (None, None, Some(doubt)) => (GateOutcome::Unknown, format!("still measuring: {doubt}")),
         (None, None, None) if evidence.has_baseline(period) => (
             GateOutcome::Open,
             "no worse than the old release".to_owned(),

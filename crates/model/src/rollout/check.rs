@@ -45,7 +45,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         let before = serving.len();
         for name in &batch.instances {
             if !names.contains(name) && !spares.contains(name) {
-                say(format!("{name} is not the fleet's"));
+                say(format!("{name} does not belong to the fleet"));
             }
             if protected.contains(name) {
                 say(format!("{name} is protected"));
@@ -80,7 +80,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
     }
     if plan.extra.len() > spares_max(&fleet.strategy, total) as usize {
         wrong.push(format!(
-            "{} extra instances are more than the strategy allows",
+            "{} extra instances exceed the strategy's limit",
             plan.extra.len()
         ));
     }

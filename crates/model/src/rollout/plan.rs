@@ -115,7 +115,7 @@ pub enum PlannerDecision {
 /// Decides the next action for a fleet.
 pub fn plan(situation: &PlannerInput<'_>) -> PlannerDecision {
     if let Some(error) = &situation.seen.error {
-        return wait(format!("the provider does not respond: {error}"));
+        return wait(format!("the provider is not responding: {error}"));
     }
     match situation.rollout {
         None if situation.fleet.deleting => plan_teardown(situation),
@@ -176,7 +176,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if goes_on && replica.is_some_and(|replica| replica.is_lost) {
         return PlannerDecision::GiveUp {
             rollout: rollout.id,
-            reason: format!("the full replica of {} was not made", rollout.to),
+            reason: format!("the full replica of {} was not created", rollout.to),
             errored: true,
         };
     }
@@ -403,7 +403,7 @@ fn evaluate_batch(
         .last()
         .expect("an open batch is the last one");
     if !saw_last_batch(situation.seen, rollout) {
-        return wait("the batch's instances are not observed yet");
+        return wait("the batch's instances have not been observed yet");
     }
     let readings = situation.seen.readings.clone();
     let judge = |open: bool, reason: String, undecided: bool| PlannerDecision::Judge {

@@ -29,7 +29,7 @@ pub fn shortage(
         (some, _) => format!("or write `maxSurge: {some}`"),
     };
     Some(format!(
-        "{wanted} extra instances are needed in {} and there is room for {}: {}; ask for a higher limit, {way_out}",
+        "{wanted} extra instances are needed in {}, but the quota allows {}: {}; request a higher limit, {way_out}",
         room.region, room.instances, room.limit
     ))
 }

@@ -95,20 +95,20 @@ impl fmt::Display for QueueAhead {
         let tasks = if self.own == 1 { "task" } else { "tasks" };
         let teams = if self.teams == 1 { "team" } else { "teams" };
         match (self.teams, self.own) {
-            (0, 0) => write!(f, "next in band {}", self.band),
+            (0, 0) => write!(f, "next at priority {}", self.band),
             (0, own) => write!(
                 f,
-                "after {own} {more}{tasks} of its team in band {}",
+                "after {own} {more}{tasks} of its team at priority {}",
                 self.band
             ),
             (count, 0) => write!(
                 f,
-                "in band {} the share of {count} other {teams} is due first",
+                "at priority {}, fair sharing puts {count} other {teams} first",
                 self.band
             ),
             (count, own) => write!(
                 f,
-                "after {own} {more}{tasks} of its team in band {}, where the share of {count} other {teams} is due first",
+                "after {own} {more}{tasks} of its team at priority {}, where fair sharing puts {count} other {teams} first",
                 self.band
             ),
         }
@@ -129,10 +129,14 @@ impl fmt::Display for WaitReason {
             WaitReason::Maker {
                 run,
                 image: Some(image),
-            } => write!(f, "waits for run {run}, which makes image `{image}` for it"),
+            } => write!(
+                f,
+                "waits for run {run}, which builds image `{image}` for it"
+            ),
             WaitReason::Maker { run, image: None } => write!(
                 f,
-                "waits for run {run}, which may make an image for it: its pipeline is not read yet"
+                "waits for run {run}, which may build an image for it: \
+                 that run's pipeline has not been read yet"
             ),
             WaitReason::Quota {
                 team,
@@ -141,7 +145,7 @@ impl fmt::Display for WaitReason {
                 borrow,
             } => write!(
                 f,
-                "team `{team}` holds {held} slots; its quota is {slots} and {borrow} borrowed"
+                "team `{team}` holds {held} slots; its quota is {slots}, and it may borrow {borrow}"
             ),
             WaitReason::NoWorker => f.write_str("no worker is connected"),
             WaitReason::NoCapable(what) => write!(f, "no connected worker can {what}"),
@@ -180,7 +184,7 @@ impl fmt::Display for WaitReason {
             }
             WaitReason::Boot(queue) => write!(
                 f,
-                "its machine steps need a worker that can boot images, and each of those is busy (`oast doctor` on the others says why they cannot); {queue}"
+                "its machine steps need a worker that can boot images, and all such workers are busy (`oast doctor` on the others shows why they cannot); {queue}"
             ),
             WaitReason::Next => f.write_str("is about to start"),
         }

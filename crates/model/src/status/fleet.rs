@@ -103,7 +103,7 @@ pub fn of_fleet(
         Some(seen) => conditions.extend(instance_conditions(fleet, seen, rollout)),
         None if fleet.target.is_some() => {
             let reason = match provider_error {
-                Some(_) => "its provider does not respond",
+                Some(_) => "its provider is not responding",
                 None => "its instances are not observed",
             };
             conditions.push(StatusSummary::new("unknown", StatusLevel::Warning, reason));

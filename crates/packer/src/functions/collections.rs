@@ -268,7 +268,7 @@ pub(super) fn zipmap(given: &CallArguments<'_>) -> Result {
     let (keys, items) = (given.texts(0)?, given.list(1)?);
     if keys.len() != items.len() {
         return Err(format!(
-            "{} keys and {} values do not match",
+            "there are {} keys but {} values",
             keys.len(),
             items.len()
         ));

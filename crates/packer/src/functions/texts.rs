@@ -396,7 +396,7 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
         let number = number()?;
         #[expect(
             clippy::cast_possible_truncation,
-            reason = "as in Packer, the digits behind the point are cut"
+            reason = "as in Packer, the fractional part is truncated"
         )]
         let whole = number.as_integer().unwrap_or_else(|| number.float() as i64);
         let text = write(whole.saturating_abs());
@@ -450,7 +450,7 @@ fn format_verb(field: &FormatField, verb: char, value: &HclValue) -> Result<Stri
             }))
         }
         'g' | 'G' => Ok(signed(number()?.to_string())),
-        other => Err(format!("`%{other}` is not known")),
+        other => Err(format!("`%{other}` is not a supported format verb")),
     }
 }
 

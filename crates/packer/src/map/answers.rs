@@ -265,7 +265,7 @@ impl InstallerAnswers {
         if !names.is_empty() {
             let names: Vec<String> = names.iter().map(|name| format!("`{name}`")).collect();
             self.notes
-                .push(format!("left out, because {why}: {}", names.join(", ")));
+                .push(format!("omitted, because {why}: {}", names.join(", ")));
         }
     }
 
@@ -318,7 +318,7 @@ impl InstallerAnswers {
                 None => {
                     self.refuse_at(
                         item,
-                        "this is more than a package name, such as a version or snap",
+                        "this is not a plain package name: it may include a version or name a snap",
                     );
                 }
             }
@@ -429,7 +429,7 @@ impl InstallerAnswers {
                 let mut run = RunStep::new(script.replace(GAP, "${...}"));
                 run.machine = true;
                 run.timeout = PATIENCE;
-                let name = format!("do what {file} says");
+                let name = format!("apply {file}");
                 PartOutcome::Steps(vec![mapper.step(told, Some(name), StepAction::Run(run))])
             }
         };

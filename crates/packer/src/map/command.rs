@@ -114,7 +114,7 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                         "-c" | "--command" | "-lc" => inner = words.next(),
                         "-" | "-l" | "root" | "--login" => {}
                         user if !user.starts_with('-') => execution.user = Some(user.to_owned()),
-                        option => return Err(format!("`su {option}` is not understood")),
+                        option => return Err(format!("`su {option}` is not supported")),
                     }
                 }
                 let inner = inner.ok_or("`su` needs `-c`")?;
@@ -127,7 +127,7 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
                     .iter()
                     .find(|word| word.contains(['<', '>', '$']));
                 return match redirected {
-                    Some(word) => Err(format!("`{word}` after the script is not understood")),
+                    Some(word) => Err(format!("`{word}` after the script is not supported")),
                     None => Ok(true),
                 };
             }
@@ -167,11 +167,11 @@ fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<b
             assignment if is_assignment(assignment) => {
                 let (name, value) = assignment.split_once('=').unwrap_or((assignment, ""));
                 if value.contains(['$', '`']) {
-                    return Err(format!("`{assignment}` needs a shell to know its value"));
+                    return Err(format!("`{assignment}` can be evaluated only by a shell"));
                 }
                 execution.env.insert(name.to_owned(), value.to_owned());
             }
-            other => return Err(format!("`{other}` is not understood")),
+            other => return Err(format!("`{other}` is not supported")),
         }
     }
     Ok(false)
@@ -233,7 +233,7 @@ fn commands(text: &str) -> Result<Vec<Vec<ShellToken>>, String> {
                     last.push(ShellToken::Pipe);
                 }
             }
-            '&' | '|' | '(' | ')' => return Err(format!("`{c}` is not understood")),
+            '&' | '|' | '(' | ')' => return Err(format!("`{c}` is not supported")),
             '\'' => {
                 let word = word.get_or_insert_default();
                 loop {

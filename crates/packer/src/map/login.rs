@@ -153,11 +153,11 @@ pub(super) fn add_parts(
         let is_needed =
             provisioning.any(|step| mapper.login.is_some() || is_used(mapper, step, &name));
         if is_needed && !is_there {
-            let title = format!("make the account {name}");
+            let title = format!("create the account {name}");
             let mut made = part("account", &name, span, title, creation(mapper, &name));
             made.notes.push(match mapper.login {
                 Some(_) => "provisioners run as this user".to_owned(),
-                None => "Packer logs in as it, and a step uses it".to_owned(),
+                None => "Packer logs in as this user, and a step uses the account".to_owned(),
             });
             parts.insert(first, made);
         }

@@ -263,8 +263,9 @@ impl BuildMapper<'_> {
                 Err(self.refuse(span, message, hint.replace("var.x", reference)))
             }
             DeferredReference::Machine(_) => {
-                let message =
-                    format!("`{reference}` is known only while Packer's own machine runs");
+                let message = format!(
+                    "`{reference}` is available only while Packer's own machine is running"
+                );
                 let hint = "Packer's machine does not run during a bake; remove it, or make the value a variable";
                 Err(self.refuse(span, message, hint))
             }
@@ -379,7 +380,7 @@ impl BuildMapper<'_> {
         match seconds {
             Some(seconds) => Ok((TimeSpan::from_secs(seconds), retries)),
             None => {
-                let message = format!("`timeout` is {text:?}; a step may take from 1s to 12h");
+                let message = format!("`timeout` is {text:?}; it must be between 1s and 12h");
                 Err(self
                     .problems
                     .push(TemplateProblem::expression(span, message)))

@@ -461,7 +461,7 @@ fn check_hosts(
             let is_local = matches!(names.as_str(), "localhost" | "127.0.0.1");
             if is_local && own.first().is_some_and(|host| host != "127.0.0.1") {
                 let message = format!(
-                    "{path}, line {}, is for `{names}`: Packer runs that play on its own machine, and here it changes the image",
+                    "{path}, line {}, is for `{names}`: Packer runs that play on its own machine, but here it changes the image",
                     play.place.line
                 );
                 let hint = "write `hosts: all` if the play is meant for the image, or exclude it with tags";

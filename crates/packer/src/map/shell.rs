@@ -293,7 +293,7 @@ fn shell_settings(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResu
         Ok(execution) => execution,
         Err(_) if can_launch => ExecuteCommand::default(),
         Err(why) => {
-            let message = format!("`execute_command` is not understood: {why}");
+            let message = format!("`execute_command` is not supported: {why}");
             let hint = "write it as `{{.Vars}} sudo -E bash '{{.Path}}'`";
             return Err(mapper.refuse(written.span, message, hint));
         }

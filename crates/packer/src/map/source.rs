@@ -614,7 +614,7 @@ fn disk(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> DiskSpec {
     let size = digits.parse::<u64>().ok().zip(unit);
     let size = size.and_then(|(number, unit)| number.checked_mul(unit));
     if size.is_none() {
-        let message = format!("the disk's size {written:?} is not understood");
+        let message = format!("the disk's size {written:?} is not valid");
         mapper.refuse(told.span, message, "write it as `20G`");
     }
     DiskSpec {

@@ -39,12 +39,12 @@ const LASTING: [(&str, &str, &str); 7] = [
     ),
     (
         "boot_command boot_steps",
-        "what it types does not reach the image",
+        "its keystrokes do not affect the image",
         BY_PROVISIONER,
     ),
     (
         "changes metadata metadata_files startup_script_file vapp",
-        "it does not reach the image",
+        "it does not affect the image",
         BY_PROVISIONER,
     ),
     (

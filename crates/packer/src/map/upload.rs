@@ -120,7 +120,7 @@ pub(super) fn map(
         let title = then.is_some().then(|| format!("fetch {}", copy.from));
         steps.push(mapper.step(told, title, StepAction::Copy(copy)));
         if let Some(run) = then {
-            let title = format!("put {name} to {target}");
+            let title = format!("upload {name} to {target}");
             steps.push(mapper.step(told, Some(title), StepAction::Run(run)));
         }
     }

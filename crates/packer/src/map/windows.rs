@@ -117,7 +117,8 @@ pub(super) fn scripts(
         if names_temporary(mapper, &text) {
             let message =
                 format!("{path} looks for a file on D:, which is empty when its VM starts");
-            let hint = "upload them to a directory on C:, or put the script's lines in `inline`";
+            let hint =
+                "upload the file to a directory on C:, or put the script's lines in `inline`";
             return Err(mapper.refuse(file.span, message, hint));
         }
         let mut run = common.clone();
@@ -226,7 +227,7 @@ pub(super) fn updates(
         let mut run = RunStep::new(command.clone());
         run.timeout = timeout;
         run.retries = retries;
-        let name = format!("updates of Windows, round {round} of {ROUNDS}");
+        let name = format!("Windows updates, round {round} of {ROUNDS}");
         mapper.step(told, Some(name), StepAction::Run(run))
     };
     Ok((1..=ROUNDS).map(step).collect())

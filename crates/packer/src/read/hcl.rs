@@ -160,7 +160,7 @@ pub(super) fn declare(
         .iter()
         .any(|other| other.name == variable.name)
     {
-        let message = format!("variable `{}` is declared a second time", variable.name);
+        let message = format!("variable `{}` is declared twice", variable.name);
         problems.push(TemplateProblem::duplicate(variable.span, message));
         return;
     }
@@ -176,7 +176,7 @@ fn local(
     is_sensitive: bool,
 ) {
     if template.locals.iter().any(|other| other.name == name) {
-        let message = format!("local `{name}` is declared a second time");
+        let message = format!("local `{name}` is declared twice");
         problems.push(TemplateProblem::duplicate(span, message));
         return;
     }
@@ -199,11 +199,7 @@ fn declare_block(block: HclBlock, all: &mut Vec<HclBlock>, problems: &mut Templa
             .iter()
             .map(|(label, _)| label.as_str())
             .collect();
-        let message = format!(
-            "{} `{}` is declared a second time",
-            block.kind,
-            names.join(".")
-        );
+        let message = format!("{} `{}` is declared twice", block.kind, names.join("."));
         problems.push(TemplateProblem::duplicate(block.span, message));
         return;
     }

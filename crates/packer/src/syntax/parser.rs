@@ -244,7 +244,7 @@ impl<'a> HclParser<'a> {
         let Some(name) = self.identifier() else {
             if self.peek() == Some(b'}') {
                 self.at += 1;
-                return Err(self.syntax_error(start, "this `}` closes nothing"));
+                return Err(self.syntax_error(start, "this `}` has no matching `{`"));
             }
             return Err(self.unexpected("an argument or block name"));
         };
@@ -257,7 +257,7 @@ impl<'a> HclParser<'a> {
             self.expect_line_end()?;
             if body.attribute(name).is_some() {
                 self.mistakes += 1;
-                let message = format!("`{name}` is set a second time");
+                let message = format!("`{name}` is set twice");
                 self.problems
                     .push(TemplateProblem::duplicate(span, message));
                 return Ok(());

@@ -479,7 +479,7 @@ pub fn read(context: &[u8]) -> Result<wire::GroupChange, String> {
     let read = wire::GroupChange::decode(context).map_err(|error| error.to_string())?;
     match read.change {
         Some(_) => Ok(read),
-        None => Err("it holds nothing that this binary knows; upgrade it".to_owned()),
+        None => Err("this binary does not support it; upgrade the binary".to_owned()),
     }
 }
 
@@ -494,7 +494,7 @@ pub(crate) fn validate_committed(
     conf: &ConfState,
 ) -> Result<MemberTable, String> {
     if !change.request_id.is_empty() && members.completed_request(&change.request_id).is_some() {
-        return Err("it was carried out already".to_owned());
+        return Err("it was already applied".to_owned());
     }
     let mut after = members.clone();
     let there = |member: &u64| conf.voters.contains(member) || conf.learners.contains(member);
@@ -506,7 +506,7 @@ pub(crate) fn validate_committed(
                     return Err(format!("id {} was used before", new.member));
                 }
                 if after.at(&new.address).is_some() {
-                    return Err(format!("{} is taken", new.address));
+                    return Err(format!("{} is already in use", new.address));
                 }
                 after.add(new.member, new.address.clone());
             }
@@ -544,7 +544,7 @@ pub(crate) fn validate_committed(
             }
             record.stamp = bind.stamp;
             match taken {
-                Some(who) => return Err(format!("{} is member {who}'s", bind.address)),
+                Some(who) => return Err(format!("{} belongs to member {who}", bind.address)),
                 None if !bind.address.is_empty() => record.address.clone_from(&bind.address),
                 None => {}
             }

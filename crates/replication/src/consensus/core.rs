@@ -91,7 +91,7 @@ pub enum CoreError {
     #[error("start raft")]
     Start(#[source] raft::Error),
     /// The log failed.
-    #[error("keep the log")]
+    #[error("maintain the log")]
     Log(#[source] RaftLogError),
     /// A membership change that this binary does not understand.
     #[error("apply the change of the group in log entry {index}: {problem}")]
@@ -707,7 +707,7 @@ impl<L: LogStore> RaftCore<L> {
                 tracing::warn!(
                     log_index = entry.index,
                     problem,
-                    "A change of the configuration has no effect."
+                    "A configuration change had no effect."
                 );
                 host.settled(position, Err(problem));
             }

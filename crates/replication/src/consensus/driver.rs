@@ -351,7 +351,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
     fn run(mut self, halt: &HaltPolicy) {
         let ended = std::panic::catch_unwind(AssertUnwindSafe(|| self.drive()));
         let reason = match ended {
-            Ok(Ok(())) => "it was asked to".to_owned(),
+            Ok(Ok(())) => "a stop was requested".to_owned(),
             Ok(Err(reason)) => {
                 halt.stop(&reason);
                 reason

@@ -11,7 +11,7 @@ use oast_daemon::exit::ProcessExit;
 /// The message for a failed log write or fsync, on which raft-engine deliberately panics.
 pub const DISK_FAILED: &str = "the raft log could not be written to disk, so its contents are \
     unknown; none of it was acknowledged. Check the disk and free some space, then start the \
-    member again; if it refuses its log, remove this member and add it again under a new id";
+    member again; if its log cannot be opened, remove this member and add it again under a new id";
 
 /// What to do when the member must stop.
 #[derive(Clone)]

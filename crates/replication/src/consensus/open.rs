@@ -367,7 +367,7 @@ fn fill_member_addresses<L: LogStore, R: StateRoot>(
     if lost.is_some() {
         return Err(MemberOpenError::Membership {
             member: membership.member,
-            problem: "its configuration does not say where the other voters are; list every member under `peers`",
+            problem: "its configuration has no addresses for the other voters; list every member under `peers`",
         });
     }
     if members == meta.members {

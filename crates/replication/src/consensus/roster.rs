@@ -72,7 +72,7 @@ pub enum PeerRejection {
     },
     /// The sender lost its disk.
     #[error(
-        "accept member {from}: its data directory is not the one this farm knows. It must not rejoin under its old id; remove it and add it again under a new one"
+        "accept member {from}: its data directory is not the one that this farm has recorded. It must not rejoin under its old id; remove it and add it again under a new one"
     )]
     Remade {
         /// Sender.
@@ -86,7 +86,7 @@ pub enum PeerRejection {
     },
     /// The sender knows us under another stamp: we lost our disk.
     #[error(
-        "continue as member {ours}: this data directory was re-created, but the farm knows an older one. Restore it, or remove this member and add it again under a new id"
+        "continue as member {ours}: this data directory was re-created, but the farm has recorded an older one. Restore it, or remove this member and add it again under a new id"
     )]
     WeAreRemade {
         /// Our id.

@@ -212,7 +212,7 @@ pub fn validate(log: &impl LogStore) -> Result<(), RaftLogError> {
         let term = log.term(last)?.unwrap_or_default();
         if term > log.hard_state().term {
             return Err(inconsistent(format!(
-                "the last entry has term {term}, the vote record only {}",
+                "the last entry has term {term}, but the vote record has only term {}",
                 log.hard_state().term
             )));
         }

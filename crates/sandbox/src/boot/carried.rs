@@ -73,7 +73,9 @@ impl CarriedState {
             };
             if has_secrets {
                 // Its command or environment could hold a secret, and any listener could be its own.
-                super::note(&format!("{unit} ends with the step, which has secrets"));
+                super::note(&format!(
+                    "{unit} is stopped at the end of the step, because the step has secrets"
+                ));
                 state.active.remove(&unit);
                 state.listeners.clear();
             } else {

@@ -115,7 +115,7 @@ pub enum FarmError {
     Setup(SyscallError),
     #[error("talk to the farm's init")]
     Talk(#[source] io::Error),
-    #[error("the farm's init has ended")]
+    #[error("the farm's init has exited")]
     Gone,
 }
 

@@ -144,7 +144,7 @@ impl ProxyState {
             Err(error) => {
                 self.failed
                     .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                debug!(%error, "a machine was not connected");
+                debug!(%error, "a machine's connection was not established");
             }
         }
     }

@@ -63,10 +63,12 @@ fn is_command(title: &str) -> bool {
 fn starting(lines: &[(u64, String)]) -> f64 {
     let (mut open, mut since, mut total) = (0_u32, 0, 0.0);
     for (at, text) in lines {
-        if text.contains(": replace by ") || text.starts_with("starting a temporary instance") {
+        if text.contains(": replacing with ") || text.starts_with("starting a temporary instance") {
             since = if open == 0 { *at } else { since };
             open += 1;
-        } else if open > 0 && (text.ends_with(" and serves") || text.ends_with("` succeeded")) {
+        } else if open > 0
+            && (text.ends_with(" and is in service") || text.ends_with("` succeeded"))
+        {
             open -= 1;
             total += if open == 0 { seconds(since, *at) } else { 0.0 };
         }
@@ -115,10 +117,10 @@ mod tests {
         let lines = [
             (0, "starting a temporary instance of a:2 for `migrate`"),
             (1000, "`migrate` succeeded"),
-            (2000, "a-0: replace by a:2"),
-            (2100, "a-1: replace by a:2"),
-            (3000, "a-0: runs a:2 and serves"),
-            (3500, "a-1: runs a:2 and serves"),
+            (2000, "a-0: replacing with a:2"),
+            (2100, "a-1: replacing with a:2"),
+            (3000, "a-0: runs a:2 and is in service"),
+            (3500, "a-1: runs a:2 and is in service"),
         ];
         let lines = lines.map(|(at, text)| (at, text.to_owned()));
         assert!((starting(&lines) - 2.5).abs() < 1e-9);

@@ -293,7 +293,7 @@ impl BatchJob {
             (BatchAction::Restart, _) => Verb::Restart,
             (BatchAction::Remove, _) => Verb::Delete,
             (BatchAction::Hold, _) => {
-                self.instances[place].end(true, "stands by");
+                self.instances[place].end(true, "is on standby");
                 return Want::Nothing;
             }
         };
@@ -314,7 +314,7 @@ impl BatchJob {
         };
         if self.order.held {
             if seen.draining {
-                self.instances[place].end(true, "stands by");
+                self.instances[place].end(true, "is on standby");
                 return Want::Nothing;
             }
             return self.call(place, Verb::Drain, Some(seen.etag), Next::Held);

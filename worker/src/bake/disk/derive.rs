@@ -123,13 +123,13 @@ impl DiskCache {
                 image::build(lowest, tools, &chain.options(), purpose, &path)?;
             }
             BootOrigin::Kept(base) => {
-                say("fetch the base's own disk".to_owned());
+                say("fetching the base disk".to_owned());
                 // Stage the file, so that a truncated or damaged one never has its final name.
                 let draft = StagedPath::of(&path);
                 self.store.materialize(base.blob, draft.path())?;
                 let size = kept_bytes(chain, base);
                 if size > base.size {
-                    image::grow_disk(draft.path(), size).map_err(at("make longer", &path))?;
+                    image::grow_disk(draft.path(), size).map_err(at("extend", &path))?;
                 }
                 let whole = draft.verify(|disk| image::check_imported(disk, &base.kept).map(drop));
                 let mut whole = whole.map_err(DiskError::from)?;

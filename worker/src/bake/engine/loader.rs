@@ -42,8 +42,9 @@ impl SandboxBackend<'_> {
             && let Err(name) = self.distribution(layers)?
         {
             let last = u16::try_from(self.finished.len()).unwrap_or(u16::MAX) - 1;
-            let text =
-                format!("no signed boot chain is known for {name}; the disk gets a unified one");
+            let text = format!(
+                "no signed boot chain is available for {name}; the disk gets a unified one"
+            );
             self.attempt.log.engine(last, text);
             chain = BootChain::Unified;
         }
@@ -55,7 +56,7 @@ impl SandboxBackend<'_> {
             let found = places.iter().map(|place| folder.join(place));
             found.into_iter().find(|path| path.exists()).ok_or_else(|| {
                 AttemptError::errored(format!(
-                    "the packages {} have none of {}",
+                    "the packages {} contain none of {}",
                     packages.join(", "),
                     places.join(", ")
                 ))

@@ -305,8 +305,9 @@ impl SandboxBackend<'_> {
             if self.attempt.is_strict || !matches!(err, copy::CopyError::Denied { .. }) {
                 return Err(step_error(label, &err, err.is_user_error()));
             }
-            let warning =
-                format!("warning: {err}; this image was published before, so root uploads");
+            let warning = format!(
+                "warning: {err}; this image was published before, so the upload runs as root"
+            );
             self.attempt.log.engine(label.number, warning);
             copy.to =
                 copy::upload_target(&copy, &below).map_err(|err| step_error(label, &err, true))?;

@@ -94,9 +94,10 @@ impl DiskEngine {
         let found = Checksum::in_list(&text, url).ok_or_else(|| {
             AttemptError::failed(format!("bake.from: {list} has no entry for {url}"))
         })?;
-        attempt
-            .log
-            .engine(number, format!("{url} is {found}, {list} says"));
+        attempt.log.engine(
+            number,
+            format!("{url} has the checksum {found} according to {list}"),
+        );
         *checksum = found;
         Ok(())
     }
@@ -332,7 +333,7 @@ impl SandboxBackend<'_> {
         let stored = self.engine.tasks.blocking("keep-disk", keeping).await?;
         let stored = stored.map_err(|err| AttemptError::error(&err))?;
         self.bake.log_base(format!(
-            "the disk of {} bytes is kept; its root has {} bytes at {}",
+            "keeping the disk of {} bytes; its root file system has {} bytes at offset {}",
             stored.len, kept.root_len, kept.root_start
         ));
         Ok(Some(BaseDisk {

@@ -50,7 +50,7 @@ impl SandboxBackend<'_> {
                     return Err(wrong(home, account.id));
                 }
                 let warning = format!(
-                    "warning: `{}` in /{file} has ID {} and can own no file, because {}",
+                    "warning: `{}` in /{file} has ID {} and cannot own files, because {}",
                     account.name,
                     account.id,
                     id_limit(highest)

@@ -263,7 +263,7 @@ fn check_order(bake: &BakeSpec) -> Result<(), AttemptError> {
     for stage in &bake.stages {
         if let Some(needed) = stage.needs().difference(&earlier).next() {
             return Err(AttemptError::failed(format!(
-                "stage {} needs `{needed}`, which is unknown or needs it in turn; check `bake.stages`",
+                "stage {} needs `{needed}`, which is unknown or forms a cycle with it; check `bake.stages`",
                 stage.name
             )));
         }

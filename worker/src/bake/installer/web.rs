@@ -75,7 +75,7 @@ async fn handle_request(
     attempt.log.engine(
         0,
         match &file {
-            Some(_) => format!("the installer reads {path}"),
+            Some(_) => format!("the installer is reading {path}"),
             None => format!("the installer requested {path}, which is not among its answers"),
         },
     );

@@ -102,7 +102,10 @@ impl RegistryAccess<'_> {
             outcome = self.at_server(&target, work.clone()).await;
             let Err(error) = &outcome else { break };
             if target.route.is_mirror && config.is_some_and(|config| config.fallback) {
-                warn!(?error, "A registry's mirror failed; asking the registry.");
+                warn!(
+                    ?error,
+                    "A registry's mirror failed; falling back to the registry."
+                );
             }
         }
         outcome

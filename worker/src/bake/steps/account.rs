@@ -14,9 +14,9 @@ pub const NOBODY: u32 = 65_534;
 pub fn id_limit(highest: u32) -> String {
     let way = match highest < oast_sandbox::isolate::ID_MAX {
         true => {
-            "use a lower one, run the worker as root, or give its user more IDs in /etc/subuid and /etc/subgid"
+            "use a lower ID, run the worker as root, or give its user more IDs in /etc/subuid and /etc/subgid"
         }
-        false => "use a lower one",
+        false => "use a lower ID",
     };
     format!("this worker has IDs up to {highest}; {way}")
 }

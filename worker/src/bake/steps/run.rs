@@ -179,7 +179,7 @@ impl StepContext {
         let mut failure = AttemptError::errored("the step was never tried");
         for nth in 1..=tries {
             if nth > 1 {
-                let text = format!("try {nth} of {tries}, from the layer below");
+                let text = format!("try {nth} of {tries}, starting from the previous layer");
                 attempt.log.engine(number, text);
             }
             let folder = order.folder.join(nth.to_string());

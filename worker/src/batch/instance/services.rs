@@ -88,9 +88,9 @@ impl InstanceReplacement<'_, '_> {
     /// Delivers the release, and waits until the services and the provider's check are healthy.
     pub(super) async fn start_services(&mut self) -> Result<InstanceObservation, InstanceFailure> {
         let Some(healthy) = self.until_services_run().await? else {
-            self.log("it holds another release");
+            self.log("it has a different release");
             self.replace_again().await?;
-            let again = || format!("instance {} was given another release", self.name);
+            let again = || format!("instance {} received a different release", self.name);
             let healthy = self.until_services_run().await?;
             return healthy.ok_or_else(|| AttemptError::errored(again()).into());
         };
@@ -226,7 +226,7 @@ impl InstanceReplacement<'_, '_> {
         let mode = self.wanted_mode();
         let (what, request) = match (&status.release, &self.work.release) {
             (None, None) => {
-                let reason = "it has no release, which a repair delivers".to_owned();
+                let reason = "it has no release; a repair will deliver one".to_owned();
                 return Err(Interruption::Failure(InstanceFailure::Because(reason)));
             }
             (None, Some(release)) => {

@@ -39,7 +39,7 @@ pub(super) async fn fleet(provider: &LocalProvider, fleet: &FleetSpec) -> Option
                 "the local cloud could not check the fleet: {}",
                 status.message()
             ),
-            "check that it runs, and the worker's [local_cloud]",
+            "check that it is running, and check the worker's [local_cloud]",
         )],
     };
     Some(FleetExamination {

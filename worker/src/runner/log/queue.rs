@@ -158,7 +158,9 @@ impl LogQueue {
         let is_behind = |state: &QueueState| state.done < last && !state.is_over;
         let state = self.shared.wait_while(state, self.patience, is_behind);
         if is_behind(&state) {
-            warn!("The store does not respond; the attempt continues without waiting for its log.");
+            warn!(
+                "The store is not responding; the attempt continues without waiting for its log."
+            );
         }
     }
 }
@@ -199,7 +201,7 @@ impl SharedQueue {
     fn note_gap(&self, state: &mut QueueState, time_ms: u64, step: u16) {
         let dropped = std::mem::take(&mut state.dropped);
         if dropped > 0 {
-            let text = format!("{dropped} lines were dropped while the store did not respond");
+            let text = format!("{dropped} lines were dropped while the store was not responding");
             let note = LogRecord {
                 time_ms,
                 step,

@@ -134,7 +134,7 @@ impl GitFetcher {
         module: &PinnedSubmodule,
     ) -> Result<(ResolvedRemote, StoredCommit), AttemptError> {
         if module.settings.get("update").is_some_and(|it| it == "none") {
-            return Err(AttemptError::failed(".gitmodules says `update = none`"));
+            return Err(AttemptError::failed(".gitmodules sets `update = none`"));
         }
         let url = module.settings.get("url");
         let url = url.ok_or_else(|| AttemptError::failed(".gitmodules has no URL for it"))?;

@@ -156,7 +156,7 @@ fn what_copies_a_program_is_baked_after_the_run_that_compiles_it() {
             read(&mut world, app, APP);
             let why = waits(&world, app).expect("nobody knows yet what the other one makes");
             assert!(
-                why.contains(&build.to_string()) && why.contains("not read"),
+                why.contains(&build.to_string()) && why.contains("not been read"),
                 "{why}"
             );
             read(&mut world, build, BUILD);

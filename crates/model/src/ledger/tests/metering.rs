@@ -218,7 +218,7 @@ fn exceeded_quotas_block_no_rollback_and_no_repair() {
 #[test]
 fn a_quota_must_limit_something() {
     for (keys, problem) in [
-        ("quota: {}", "limits nothing"),
+        ("quota: {}", "sets no limit"),
         ("quota: { borrow: 2, instances: 3 }", "sets no `slots`"),
     ] {
         assert!(team(keys).expect_err(keys).contains(problem), "{keys}");

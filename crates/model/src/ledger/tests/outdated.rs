@@ -193,7 +193,11 @@ fn a_pipeline_that_a_released_worker_rejects_is_read_again_by_a_current_one() {
     assert_eq!(pick(&world, &workers).as_deref(), Some("w2"));
     let attempt = &ready_task(&world).attempts[0];
     let (_, reason) = attempt.ended.as_ref().expect("it has ended");
-    assert!(reason.to_string().contains("a newer one reads it again"));
+    assert!(
+        reason
+            .to_string()
+            .contains("a newer worker will read it again")
+    );
     assert!(!attempt.errored);
 }
 

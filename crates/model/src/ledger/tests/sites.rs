@@ -348,7 +348,7 @@ fn a_lease_from_before_a_narrower_placement_gets_no_secrets() {
 #[test]
 fn a_placement_that_requires_nothing_is_an_error() {
     for (keys, problem) in [
-        ("placement: {}", "requires nothing"),
+        ("placement: {}", "has no requirements"),
         (
             "placement: { regions: [], labels: [pci] }",
             "lists no region",

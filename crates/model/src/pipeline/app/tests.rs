@@ -138,7 +138,7 @@ fn a_boot_test_is_checked_against_the_app() {
             "settings: { env: { DB_URL: { secret: db } } }",
             "no secrets",
         ),
-        ("settings: { files: { ../a: b } }", "not a file's name"),
+        ("settings: { files: { ../a: b } }", "not a file name"),
         ("before: [migrat]", "has no `migrat`"),
         ("in: vm, steps: [{ run: id }]", "cannot have `steps`"),
         (

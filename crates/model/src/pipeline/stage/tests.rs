@@ -118,7 +118,7 @@ fn each_mistake_names_its_line_and_the_fix() {
     for (stages, expected) in [
         (
             "    a: { from: { stage: b } }\n    b:\n      from: scratch\n      steps: [{ copy: { stage: a, from: /x, to: /x } }]\n",
-            "6: the stages form a cycle: a -> b -> a; move what they share",
+            "6: the stages form a cycle: a -> b -> a; move their shared steps",
         ),
         (
             "    a: { from: { stage: b } }\n    b: { from: { stage: b } }\n",
@@ -130,7 +130,7 @@ fn each_mistake_names_its_line_and_the_fix() {
         ),
         (
             "    My_Stage: { from: scratch }\n",
-            "6: `My_Stage` cannot name a stage",
+            "6: `My_Stage` is not a valid stage name",
         ),
         (
             "    a:\n      from: { azure: { publisher: Debian, offer: debian-12, sku: 12-gen2 } }\n",

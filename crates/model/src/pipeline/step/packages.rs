@@ -17,7 +17,7 @@ pub(crate) const PACKAGE_LIST: BoundedList<ReadWith<TextRule, String>> =
     extend = short_form_schema(),
     if_text(DiagnosticCode::WrongType, "`packages` must be a list", "write `packages: [nginx-light]`"),
     hint("remove purge", "remove it in a step: `run: apt-get purge -y NAME`"),
-    hint("update upgrade", "packages are always installed in the newest version in the image's archives"),
+    hint("update upgrade", "packages are always installed at the newest version that the image's archives have"),
 )]
 pub struct PackagesStep {
     /// Packages to install, as `name` or `name=version`.

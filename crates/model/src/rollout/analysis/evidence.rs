@@ -196,11 +196,14 @@ impl CanaryEvidence {
         let mut silent = batch.iter().filter(|name| !increases.contains_key(*name));
         self.silence = silent.nth(tolerated).map(|name| {
             let why = match seen.instance(name).map(|view| view.guest.as_ref()) {
-                Some(None) => "its image has no `app` services, or it does not run",
-                Some(Some(guest)) => guest.unreachable.as_deref().unwrap_or("no sample arrives"),
+                Some(None) => "its image has no `app` services, or it is not running",
+                Some(Some(guest)) => guest
+                    .unreachable
+                    .as_deref()
+                    .unwrap_or("no samples have arrived"),
                 None => "it does not exist",
             };
-            format!("instance {name} is not measured: {why}")
+            format!("instance {name} cannot be measured: {why}")
         });
         let mut unread = batch.iter().filter_map(|name| {
             // A standby instance may have stopped the service that has the endpoint.

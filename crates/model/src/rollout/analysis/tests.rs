@@ -273,7 +273,7 @@ fn a_canary_that_is_not_measured_never_passes() {
     silent.instances[0].guest = None;
     let mut unread = fleet(2);
     figures(&mut unread.instances[0]).scrape_error = Some("status 404".into());
-    for (seen, expected) in [(silent, "a-0 is not measured"), (unread, "status 404")] {
+    for (seen, expected) in [(silent, "a-0 cannot be measured"), (unread, "status 404")] {
         let (outcome, _, measured) = soak("{}", seen, |_, _| CALM);
         assert!(
             outcome == GateOutcome::Unknown && measured.contains(expected),

@@ -4,7 +4,7 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The request must go to the leader.
-    #[error("change the group: this member is not the leader; ask the leader")]
+    #[error("change the group: this member is not the leader; send the request to the leader")]
     NotLeader {
         /// The known leader, if any.
         leader: Option<u64>,
@@ -86,7 +86,7 @@ pub enum ChangeError {
     },
     /// The member may hold the only copy of part of the history.
     #[error(
-        "remove member {member}: the leader does not have all of the history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` of the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
+        "remove member {member}: the leader does not have all of the history of finished work yet, and member {member} may be the only one that has the rest; wait until `oast operator raft status` on the leader shows no missing history, or transfer leadership to a member that has it. If the disk of member {member} is gone, pass `--disk-lost`"
     )]
     History {
         /// The member in the request.

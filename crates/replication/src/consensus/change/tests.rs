@@ -296,10 +296,7 @@ fn a_repeated_call_gets_the_first_answer_and_takes_effect_once() {
         Ok(ChangePlan::Done(ChangeOutcome { members: vec![6] }))
     );
     // The first entry of a leader that was deposed comes after the second one's.
-    assert_eq!(
-        scene.carry_out(twin).unwrap_err(),
-        "it was carried out already"
-    );
+    assert_eq!(scene.carry_out(twin).unwrap_err(), "it was already applied");
 }
 
 #[test]

@@ -236,7 +236,7 @@ pub(super) fn history(
             records
         }
         Err(error) => {
-            tracing::warn!(%error, first, "No history from this peer; trying another.");
+            tracing::warn!(%error, first, "Received no history from this peer; trying another.");
             Vec::new()
         }
     }

@@ -60,8 +60,8 @@ pub enum ProposeError {
 
 fn hint(leader: Option<u64>) -> String {
     leader.map_or_else(
-        || " and knows no leader".to_owned(),
-        |id| format!("; member {id} is"),
+        || ", and no leader is known".to_owned(),
+        |id| format!("; the leader is member {id}"),
     )
 }
 

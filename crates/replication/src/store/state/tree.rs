@@ -608,7 +608,9 @@ impl StateRoot for TreeRoot {
             reached = records.fold(reached, |tail, record| tail.then(record));
         }
         if reached != until {
-            return Err(reader.place.damaged("its history is not the farm's"));
+            return Err(reader
+                .place
+                .damaged("its history does not match the farm's"));
         }
         adopt(to, &reader)
     }

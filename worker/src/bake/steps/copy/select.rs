@@ -85,7 +85,8 @@ pub(super) fn select<'a>(
     let mut paths = selection.parts.iter().flatten();
     if !exclusions.is_empty() && paths.all(|(path, _)| path.is_empty()) {
         return Err(CopyError::Selection(format!(
-            "`exclude` leaves nothing of {}; its globs are paths as they would appear below `to`",
+            "`exclude` matches everything in {}; \
+             its globs are paths as they would appear below `to`",
             copy.paths().join(", ")
         )));
     }

@@ -56,7 +56,7 @@ fn add_folder<'a>(
             part.push((join(place, name), node));
         } else if open.contains(&real) || open.len() > LINKS_MAX as usize || part.len() > PATHS_MAX
         {
-            return Err(bad_link(&link, "leads into a loop"));
+            return Err(bad_link(&link, "forms a loop"));
         } else {
             open.push(real);
             add_folder(files, open, &join(place, name), part)?;
@@ -69,7 +69,7 @@ fn add_folder<'a>(
 /// Follows all links in a path. Unlike in an image, the root is not its own parent.
 fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode<'a>), CopyError> {
     let leaves = || bad_link(path, "points outside the repository");
-    let dangles = || bad_link(path, "leads to nothing in the commit");
+    let dangles = || bad_link(path, "has no target in the commit");
     let mut todo: Vec<&str> = path.split('/').rev().collect();
     let (mut done, mut links) = (String::new(), 0);
     while let Some(name) = todo.pop() {
@@ -95,7 +95,7 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
             }
         };
         if links > LINKS_MAX {
-            return Err(bad_link(path, "leads into a loop"));
+            return Err(bad_link(path, "forms a loop"));
         }
     }
     let node = files.get(&done).ok_or_else(dangles)?;
@@ -104,7 +104,7 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
 
 fn bad_link(path: &str, why: &str) -> CopyError {
     CopyError::Selection(format!(
-        "the link {path} {why}; an upload sends what a link leads to, so commit that or remove the link"
+        "the link {path} {why}; an upload sends a link's target, so commit the target or remove the link"
     ))
 }
 

@@ -152,7 +152,7 @@ pub(super) fn problems(
             }
             OperationOutcome::Ignored => {
                 log(format!(
-                    "{what}; `bake.ignoreKernelOperations` lets it have no effect"
+                    "{what}; `bake.ignoreKernelOperations` allows it to be ignored"
                 ));
                 "ignored"
             }
@@ -222,7 +222,7 @@ fn other_way(operation: &KernelOperation, is_machine: bool) -> &'static str {
 fn describe_unsupported(command: &str, is_machine: bool) -> String {
     let way = match is_machine {
         true => {
-            "this step ran with stand-ins, which do not implement it; use an image with systemd and `sudo`, and a worker that can boot it (`oast doctor` says what a worker lacks)"
+            "this step ran with stand-ins, which do not implement it; use an image with systemd and `sudo`, and a worker that can boot it (`oast doctor` shows what a worker lacks)"
         }
         false => "a plain step does not boot; set `machine: true`",
     };

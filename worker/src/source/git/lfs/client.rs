@@ -243,7 +243,7 @@ impl LfsClient<'_> {
         let explanation = explanation.map_or_else(String::new, |text| format!(": {text}"));
         match status.as_u16() {
             401 | 403 => ObjectFailure::permanent(format!(
-                "{name} refuses access ({status}){explanation}{advice}"
+                "{name} denied access ({status}){explanation}{advice}"
             )),
             404 | 410 => ObjectFailure::permanent(format!(
                 "there is no LFS server at {name} ({status}){explanation}"

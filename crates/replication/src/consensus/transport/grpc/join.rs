@@ -101,7 +101,7 @@ async fn request_join(
     let channel = dial(peer, options).map_err(|error| crate::consensus::chain(&error))?;
     let mut client = PeerClient::new(channel);
     let answer = with_timeout(ANSWER, client.join(request.clone())).await;
-    let answer = answer.ok_or_else(|| format!("{peer} does not respond"))?;
+    let answer = answer.ok_or_else(|| format!("{peer} is not responding"))?;
     let answer = answer.map_err(|status| format!("{peer}: {}", status.message()))?;
     let wire::JoinResponse {
         cluster_id,

@@ -183,7 +183,7 @@ impl<M: ReplyCodec> peer_server::Peer for PeerServer<M> {
         let count = request.commands.len();
         if count > PROPOSE_MANY_MAX {
             return Err(Status::invalid_argument(format!(
-                "at most {PROPOSE_MANY_MAX} commands at once, not {count}"
+                "at most {PROPOSE_MANY_MAX} commands can be sent at once, found {count}"
             )));
         }
         let commands = (0..)
@@ -257,7 +257,9 @@ impl<M: ReplyCodec> PeerServer<M> {
         {
             Ok(changed) => match changed.members.first() {
                 Some(member) => Outcome::Member(*member),
-                None => Outcome::Refused(refused("the group named no member".to_owned(), true)),
+                None => {
+                    Outcome::Refused(refused("the group returned no member id".to_owned(), true))
+                }
             },
             Err(error) => {
                 let retry = !matches!(error, ChangeError::AnotherDirectory { .. });

@@ -172,7 +172,10 @@ fn a_selection_that_would_lose_files_fails_with_the_fix() {
             "the commit has nothing that matches src/*.ts (src holds main.js, main.js.map, test)",
         ),
         (list(&["docs", "pom.xml"], &[]), "the commit has no pom.xml"),
-        (one("docs", &["*.md"]), "`exclude` leaves nothing of docs"),
+        (
+            one("docs", &["*.md"]),
+            "`exclude` matches everything in docs",
+        ),
         (
             list(&["package.json", "tools/package.json"], &[]),
             "would both become package.json",

@@ -101,9 +101,9 @@ fn a_link_that_an_upload_cannot_follow_is_named() {
     for (target, why) in [
         ("-> ../../etc/passwd", "points outside the repository"),
         ("-> /etc/passwd", "points outside the repository"),
-        ("-> absent", "leads to nothing in the commit"),
-        ("-> link", "leads into a loop"),
-        ("-> .", "leads into a loop"),
+        ("-> absent", "has no target in the commit"),
+        ("-> link", "forms a loop"),
+        ("-> .", "forms a loop"),
     ] {
         let tree = commit(&bench, &[("app/link", target), ("etc/passwd", "")]);
         let err = select_from_commit(&upload("app", "/opt"), &tree).unwrap_err();
