@@ -180,6 +180,14 @@ impl ConnectArgs {
         self.team.as_deref().filter(|team| !team.is_empty())
     }
 
+    /// A warning if `--team` was passed to a command that needs `--for-team` for this purpose.
+    pub fn team_flag_warning(&self, has_for_team: bool, purpose: &str) -> Option<String> {
+        let team = self.team_flag().filter(|_| !has_for_team)?;
+        Some(format!(
+            "warning: --team does not {purpose}; use --for-team {team} for that"
+        ))
+    }
+
     /// The team from the flag or the environment, ignoring the context.
     pub fn explicit_team(&self) -> Option<String> {
         self.team
@@ -556,5 +564,21 @@ mod tests {
             choose_context_name(&other, &at(7443), alive),
             here("quickstart", true, None)
         );
+    }
+
+    #[test]
+    fn team_without_for_team_gets_a_warning_that_names_the_right_flag() {
+        let with_team = ConnectArgs {
+            team: Some("shop".to_owned()),
+            ..ConnectArgs::default()
+        };
+        let purpose = "restrict the token";
+        assert_eq!(
+            with_team.team_flag_warning(false, purpose).as_deref(),
+            Some("warning: --team does not restrict the token; use --for-team shop for that")
+        );
+        assert_eq!(with_team.team_flag_warning(true, purpose), None);
+        let without_team = ConnectArgs::default();
+        assert_eq!(without_team.team_flag_warning(false, purpose), None);
     }
 }

@@ -35,7 +35,6 @@ const PENDING_TOKEN: &str = "init.token";
 
 /// Bootstrap a farm whose members are running, and become its first administrator
 #[derive(Debug, clap::Args)]
-#[command(after_help = "With --team, it also creates that team and makes it your default.")]
 pub struct Args {
     /// CA directory created by `oast operator pki`
     #[arg(long, value_name = "DIR", default_value = "pki")]
@@ -43,8 +42,8 @@ pub struct Args {
     /// Farm name, for a CA directory without a member list; also pass --addr
     #[arg(long, value_name = "FARM")]
     name: Option<String>,
-    /// The earlier name of --team
-    #[arg(long, value_name = "TEAM", hide = true)]
+    /// Also create this team and make it your default
+    #[arg(long, value_name = "TEAM")]
     for_team: Option<TeamName>,
 }
 
@@ -54,10 +53,9 @@ pub async fn run(
     connect: &ConnectArgs,
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
-    let flag_team = connect.team_flag().map(str::parse::<TeamName>).transpose();
-    let flag_team =
-        flag_team.map_err(|error| CliError::usage(format!("invalid --team: {error}")))?;
-    let first_team = args.for_team.clone().or(flag_team);
+    if let Some(warning) = connect.team_flag_warning(args.for_team.is_some(), "create a team") {
+        note(warning);
+    }
     let dir = &args.dir;
     let mut members = MembersArgs::read(dir)?;
     let from_flags = args.name.as_deref().zip(connect.addresses());
@@ -113,12 +111,12 @@ pub async fn run(
         client.fail_over();
         clock.sleep(PAUSE).await;
     }
-    let team = first_team.as_ref().map(TeamName::as_str);
+    let team = args.for_team.as_ref().map(TeamName::as_str);
     let name = context::unused_name(&farm, &admin)?;
     context::save_context(&name, &addresses, &admin, team, Some(ca.clone()))?;
     members.mark_bootstrapped(dir)?;
     fs::remove_file(&pending).with_context(|| format!("cannot remove {}", pending.display()))?;
-    if let Some(team) = &first_team {
+    if let Some(team) = &args.for_team {
         let known = FarmClient::with_trust(&addresses, Some(&admin), &TlsTrust::trusting(&ca)?)?;
         let request = v1::ApplyResourceRequest {
             request_id: random::request_id(),

@@ -17,15 +17,15 @@ use crate::output::{
 /// Manage access tokens
 #[derive(Debug, clap::Subcommand)]
 pub enum TokenCommand {
-    /// Create a token for the whole farm, or only for --team; it is printed once
+    /// Create a token for the whole farm, or only for one team; it is printed once
     Create {
         /// Name of the token's holder
         name: String,
         /// Role to grant
         #[arg(long, value_enum, default_value_t = TokenRole::Viewer, default_value_if("user", clap::builder::ArgPredicate::IsPresent, "admin"))]
         role: TokenRole,
-        /// The earlier name of --team
-        #[arg(long, value_name = "TEAM", hide = true)]
+        /// Restrict the token to this team [default: the whole farm]
+        #[arg(long, value_name = "TEAM")]
         for_team: Option<String>,
         /// Lifetime, such as 90d [default: until revoked]
         #[arg(long = "ttl", alias = "expires", value_name = "TIME")]
@@ -102,8 +102,6 @@ pub async fn run(
     connect: &ConnectArgs,
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
-    // OAST_TEAM and the context only choose a default, so they do not restrict a token.
-    let team_flag = connect.team_flag();
     match command {
         TokenCommand::Create {
             name,
@@ -118,15 +116,15 @@ pub async fn run(
                     .hint("use a lifetime such as --ttl 90d, or omit --ttl for a token that does not expire")
                     .into());
             }
+            let purpose = "restrict the token";
+            if let Some(warning) = connect.team_flag_warning(for_team.is_some(), purpose) {
+                note(warning);
+            }
             let request = v1::CreateTokenRequest {
                 request_id: random::request_id(),
                 name: name.clone(),
                 role: role.as_str().to_owned(),
-                team: for_team
-                    .as_deref()
-                    .or(team_flag)
-                    .unwrap_or_default()
-                    .to_owned(),
+                team: for_team.clone().unwrap_or_default(),
                 ttl_ms: expires.map_or(0, TimeSpan::as_millis),
                 user: user.clone().unwrap_or_default(),
                 groups: group.clone(),
