@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use oast_model::fleet::VersionRef;
-use oast_model::ledger::FleetRecord;
+use oast_model::ledger::{FleetRecord, rollback_details};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 
@@ -19,8 +19,6 @@ use crate::ledger_client::FarmView;
 const COMMITS_PATIENCE: Duration = Duration::from_millis(25);
 /// Commits listed for one choice.
 const LISTED_COMMITS: usize = 5;
-/// How the ledger begins the reason of a user's rollback.
-const STORED_REASON: &str = "rollback to ";
 
 /// A release that the dialog offers.
 #[derive(Debug, Default)]
@@ -143,7 +141,7 @@ fn rough_span(time: Duration) -> String {
 /// Who rolled a fleet back and why, if its newest rollout is such a rollback.
 pub(super) fn banner(newest: Option<&v1::Rollout>) -> Markup {
     let rollback = newest.filter(|rollout| rollout.phase != "failed");
-    let rollback = rollback.and_then(|one| Some((one, one.reason.strip_prefix(STORED_REASON)?)));
+    let rollback = rollback.and_then(|one| Some((one, rollback_details(&one.reason)?)));
     html! { @if let Some((rollout, details)) = rollback {
         p.banner role="status" {
             "↩ " @if rollout.ended { "Rolled" } @else { "Rolling" } " back to " (details) " "

@@ -174,6 +174,7 @@ pub use revisions::{
     BlockedRevision, FleetReleases, PinnedSecret, RevisionRecord, RolloutSettings,
 };
 pub use revoke::Revocation;
+pub use rollback::rollback_details;
 pub use rollout::{
     BatchKind, BatchPhase, Rollout, RolloutBatch, RolloutPhase, RolloutRecord, RolloutRequest,
 };

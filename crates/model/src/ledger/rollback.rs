@@ -68,12 +68,21 @@ impl Ledger {
     }
 }
 
+/// How the reason of a user's rollback begins. Stored text: it must never change.
+const REASON_PREFIX: &str = "rollback to ";
+
+/// The version, user and explanation in a rollout's reason, if it is that of a user's rollback.
+#[must_use]
+pub fn rollback_details(reason: &str) -> Option<&str> {
+    reason.strip_prefix(REASON_PREFIX)
+}
+
 /// The reason that a rollback leaves on a rollout.
 pub(super) fn describe(who: &Principal, to: &VersionRef, reason: &str) -> String {
     // Stored text: replicas of all versions must produce the same bytes.
     match reason.trim() {
-        "" => format!("rollback to {to} by {}", who.name),
-        reason => format!("rollback to {to} by {}: {reason}", who.name),
+        "" => format!("{REASON_PREFIX}{to} by {}", who.name),
+        reason => format!("{REASON_PREFIX}{to} by {}: {reason}", who.name),
     }
 }
 

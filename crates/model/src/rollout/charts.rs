@@ -2,7 +2,7 @@
 //!
 //! The ledger stores a reading as a sentence, and workers of earlier versions send nothing else. The
 //! figures are therefore read from that sentence. Each producer of one has a test that its sentence
-//! yields a chart.
+//! yields a chart, and the tests here keep the sentences that ledgers already hold.
 
 use super::analysis::{cpu_limit, failure_limit, memory_limit};
 use super::plan::saw_last_batch;
@@ -206,9 +206,10 @@ impl ComparedSide {
 
 fn compared_figures(gate: &CompareGate, measured: &str) -> Vec<GateFigure> {
     let side = |word: &str| {
-        let mut parts = measured.split("; ");
-        let part = parts.find(|part| part.split(' ').nth(1) == Some(word) && part.contains(": "));
-        part.and_then(ComparedSide::parse)
+        // The summary comes first, and can also have `new` or `old` as its second word.
+        let parts = measured.split("; ");
+        let mut parts = parts.filter(|part| part.split(' ').nth(1) == Some(word));
+        parts.find_map(ComparedSide::parse)
     };
     let (Some(new), old) = (side("new"), side("old")) else {
         return Vec::new();
@@ -246,4 +247,40 @@ fn compared_figures(gate: &CompareGate, measured: &str) -> Vec<GateFigure> {
         });
     }
     figures
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // These sentences are stored. When a producer is reworded, add its sentence and keep these.
+
+    #[test]
+    fn stored_counts_of_requests_and_errors_have_figures() {
+        let values = |figure: GateFigure| (figure.old, figure.new, figure.max);
+        for requests in [
+            "2 of 50 requests failed, 1 of 100 on the version before",
+            // Stored text.
+            "2 of 50 requests failed, 1 of 100 on the version before: 40 % of what a judgement needs",
+        ] {
+            let figure = queried_failures(requests).map(values);
+            assert_eq!(figure, Some((Some(1.0), 4.0, None)), "{requests}");
+        }
+        let errors =
+            "10 errors in 5 instance minutes (at most 15 pass); the old version had 5 in 5";
+        let figure = logged_errors(errors).map(values);
+        assert_eq!(figure, Some((Some(1.0), 2.0, Some(3.0))));
+    }
+
+    #[test]
+    fn a_stored_comparison_has_figures_whatever_its_summary_says() {
+        let sides = "1 new instance in 60s: 0 restarts, 0 OOM kills, 0.10 cores, 400 MiB, 0 error lines; \
+                     2 old instances: 0 restarts, 0 OOM kills, 0.10 cores, 100 MiB, 0 error lines";
+        for summary in ["no worse than the old release", "the new release: too big"] {
+            let figures = compared_figures(&CompareGate::default(), &format!("{summary}; {sides}"));
+            let memory = figures.iter().find(|figure| figure.name == "Memory");
+            let memory = memory.map(|figure| (figure.old, figure.new));
+            assert_eq!(memory, Some((Some(100.0), 400.0)), "{summary}");
+        }
+    }
 }
