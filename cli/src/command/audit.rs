@@ -11,6 +11,7 @@ use oast_attest::key::VerifyingKey;
 use oast_daemon::exit::ProcessExit;
 use oast_model::ledger::AuditRecord;
 use oast_model::ledger::audit_chain::{ChainVerifier, SealPayload};
+use oast_model::wording::reword;
 use oast_proto::v1;
 
 use super::block_on;
@@ -297,10 +298,7 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
                         plain(&describe_actor(change)),
                         plain(describe_change(change).trim_end()),
                         team,
-                        plain(match change.refused.as_str() {
-                            "" => &change.reason,
-                            refused => refused,
-                        }),
+                        plain(&describe_reason(&change.reason, &change.refused)),
                     ]
                 });
                 table(["TIME", "USER", "ACTION", "TEAM", "REASON"], rows)
@@ -308,6 +306,11 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
         )?;
         Ok(ProcessExit::Ok)
     })
+}
+
+/// Only the table is reworded. Other formats keep the stored text, which the hash chain covers.
+fn describe_reason(reason: &str, refused: &str) -> String {
+    reword(if refused.is_empty() { reason } else { refused })
 }
 
 fn describe_actor(change: &json::AuditRecord) -> String {
@@ -326,4 +329,18 @@ fn describe_change(change: &json::AuditRecord) -> String {
         what = format!("{} ({} times)", what.trim_end(), change.again + 1);
     }
     what
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_rewords_a_refusal_or_else_the_reason() {
+        // Stored text.
+        let (reason, refused) = ("gate shut: 3 errors", "this token is in use already");
+        assert_eq!(describe_reason(reason, ""), "gate failed: 3 errors");
+        let described = describe_reason(reason, refused);
+        assert_eq!(described, "this token is already in use");
+    }
 }

@@ -1,6 +1,7 @@
 //! `/activity`: who did what, newest first: runs, rollouts, versions, revocations.
 
 use maud::{Markup, html};
+use oast_model::wording::reword;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
@@ -68,8 +69,8 @@ fn audit_log(records: &[v1::AuditRecord]) -> Markup {
                 b { (record.who) }
                 div.what {
                     (record.what) " " (record.object)
-                    @if denied { p.reason { "Denied: " (record.refused) } }
-                    @if !record.reason.is_empty() { p.reason { (record.reason) } }
+                    @if denied { p.reason { "Denied: " (reword(&record.refused)) } }
+                    @if !record.reason.is_empty() { p.reason { (reword(&record.reason)) } }
                 }
             }
         } }
@@ -248,5 +249,19 @@ mod tests {
             events[0].what,
             "ro-2 rolled back: cart from cart:2 to cart:1"
         );
+    }
+
+    #[test]
+    fn the_audit_log_rewords_stored_sentences() {
+        let record = v1::AuditRecord {
+            // Stored text.
+            reason: "gate shut: 3 errors".into(),
+            refused: "this token is in use already".into(),
+            ..v1::AuditRecord::default()
+        };
+        let text = audit_log(&[record]).into_string();
+        for part in ["gate failed: 3 errors", "this token is already in use"] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
     }
 }

@@ -1,7 +1,8 @@
 //! Rewords stored sentences for display.
 //!
 //! Replicas of all versions must store the same bytes, so the reasons and rejections that `apply`
-//! writes cannot change in the ledger. The API passes them through [`reword`] instead.
+//! writes cannot change in the ledger. The API, notifications, Git statuses and the displayed audit
+//! log pass them through [`reword`] instead.
 
 /// Each stored phrase and its replacement. A reason can quote a user's words, so a phrase must be
 /// specific enough not to occur in those.

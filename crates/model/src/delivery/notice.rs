@@ -5,6 +5,7 @@ use crate::excerpt;
 use crate::ledger::TeamNotice;
 use crate::names::TeamName;
 use crate::resource::NotificationEvent;
+use crate::wording::reword;
 
 /// Digits of a commit id that a message shows.
 const COMMIT_DIGITS: usize = 12;
@@ -26,7 +27,7 @@ impl NoticeText {
     /// The words for a notice that stands for `replaced` earlier ones.
     pub fn of(notice: &TeamNotice, replaced: u32) -> NoticeText {
         let mut lines = Vec::from_iter(commit_line(notice));
-        let reason = notice.reason.as_ref().map(ToString::to_string);
+        let reason = notice.reason.as_ref().map(|it| reword(&it.to_string()));
         lines.extend(notice.by.as_ref().map(|user| format!("By: {user}")));
         lines.extend(reason.map(|reason| format!("Reason: {reason}")));
         let error = excerpt::error_line(&notice.details);
@@ -122,4 +123,20 @@ fn commit_line(notice: &TeamNotice) -> Option<String> {
     let author = author.map(|name| format!(" by {name}"));
     let (subject, author) = (subject.unwrap_or_default(), author.unwrap_or_default());
     Some(format!("{label}: {commit}{subject}{author}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_reason_is_reworded() {
+        let notice = TeamNotice {
+            // Stored text.
+            reason: Some("gate shut: 3 errors".into()),
+            ..TeamNotice::new(NotificationEvent::Paused, "shop".parse().unwrap())
+        };
+        let text = NoticeText::of(&notice, 0);
+        assert_eq!(text.lines, ["Reason: gate failed: 3 errors"]);
+    }
 }

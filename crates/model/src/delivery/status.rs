@@ -4,6 +4,7 @@ use super::one_line;
 use crate::excerpt;
 use crate::ledger::{ReportedRollout, ReportedRun, ReportedState, RolloutStanding, StageKind};
 use crate::task::EndStatus;
+use crate::wording::reword;
 
 /// Annotations of one check. GitHub takes this many in a request.
 const ANNOTATIONS_MAX: usize = 50;
@@ -32,7 +33,7 @@ fn stage_name(stage: &StageKind) -> String {
 /// One line for a status. Hosts cut it short, so the cause comes early.
 pub fn describe_run(run: &ReportedRun) -> String {
     let stage = stage_name(&run.stage);
-    let reason = run.reason.as_ref().map(ToString::to_string);
+    let reason = run.reason.as_ref().map(|it| reword(&it.to_string()));
     let with = |start: String, cause: Option<&str>| match cause {
         Some(cause) => format!("{start}: {cause}"),
         None => start,
@@ -71,7 +72,7 @@ pub fn describe_run(run: &ReportedRun) -> String {
 
 /// The summary of a check.
 pub fn summarize_run(run: &ReportedRun) -> String {
-    let reason = run.reason.as_ref().map(ToString::to_string);
+    let reason = run.reason.as_ref().map(|it| reword(&it.to_string()));
     let text = reason.map_or_else(|| describe_run(run), |reason| one_line(&reason));
     format!("Run {}: {text}", run.run)
 }
@@ -195,5 +196,17 @@ mod tests {
             ]
         );
         assert_eq!(found[3].message, "error[E0425]: cannot find value");
+    }
+
+    #[test]
+    fn a_stored_reason_is_reworded_in_statuses_and_checks() {
+        let run = ReportedRun {
+            // Stored text.
+            reason: Some("gate shut: 3 errors".into()),
+            ..failure(&[])
+        };
+        for text in [describe_run(&run), summarize_run(&run)] {
+            assert!(text.ends_with(": gate failed: 3 errors"), "{text}");
+        }
     }
 }
