@@ -6,8 +6,10 @@
 //!
 //! The index catches up with the history before every query, so it is never older than a ledger
 //! view taken earlier. It is rebuilt if it does not match the history. After a snapshot install,
-//! records that have not been backfilled yet are simply not found.
+//! records that have not been backfilled yet are simply not found. A background task also catches
+//! up, so that little is left for a query.
 
+mod background;
 mod index;
 mod results;
 

@@ -303,6 +303,8 @@ async fn run_member(
         .await
         .map_err(RunError::OpenLost)?
         .map_err(RunError::Archive)?;
+    let indexing = archive.clone().keep_indexed(tasks.clone(), clock.clone());
+    tasks.spawn("index-history", TaskPolicy::BACKGROUND, indexing);
     let secrets = SecretStore::new(SecretStoreSetup {
         farm: farm.clone(),
         archive: archive.clone(),

@@ -1,8 +1,13 @@
 //! Pages and filters, over what is open and what is over.
 
+use std::time::Duration;
+
+use oast_daemon::task::TaskRegistry;
 use oast_model::ids::RunId;
 use oast_model::ledger::{Command, CommandReply, PrunedRecord, RefLookup};
 use oast_proto::v1;
+use oast_replication::store::space::{SpaceGauge, SpaceLevel};
+use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
 use super::{ADMIN, Member, refusal};
@@ -287,4 +292,33 @@ async fn listing_the_runs_of_an_unknown_team_returns_an_empty_list_with_a_warnin
     assert!(unknown.runs.is_empty());
     let warning = "there is no team `paymnets`; check the team filter";
     assert_eq!(unknown.warnings, [warning]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn finished_runs_are_indexed_without_a_query_once_the_disk_has_room() {
+    let member = Member::start().await;
+    let run = see(&member, "main", 'a').await;
+    cancel(&member, run).await;
+    let last = member.handle.view().history.last;
+    assert!(last > 0);
+    let folder = tempfile::tempdir().unwrap();
+    let archive = HistoryArchive::open(member.handle.clone(), folder.path()).unwrap();
+    let gauge = SpaceGauge::default();
+    member.handle.watch_space(gauge.clone());
+    gauge.set(SpaceLevel::Low);
+    assert_eq!(archive.catch_up_if_room().unwrap(), 0);
+
+    gauge.set(SpaceLevel::Room);
+    let clock = member.farm.clock().clone();
+    let tasks = TaskRegistry::new(clock.clone(), CancellationToken::new());
+    let caught_up = async {
+        while archive.indexed_records() < last {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::select! {
+        () = caught_up => {}
+        () = archive.clone().keep_indexed(tasks, clock.clone()) => panic!("the task ended"),
+        () = clock.sleep(Duration::from_secs(30)) => panic!("the run was not indexed"),
+    }
 }
