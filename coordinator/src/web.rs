@@ -54,6 +54,7 @@ mod team;
 mod team_usage;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timing;
 mod version;
 mod view;
 mod visitor;
@@ -79,8 +80,10 @@ const POLICY: &str =
 /// The routes of the web UI.
 pub fn routes(api: ApiService) -> Router {
     let mut pages = Router::new();
-    for path in PATHS {
-        pages = pages.route(path, get(view::show));
+    for timer in timing::PageTimer::for_routes(&api.metrics, api.farm.clock(), &PATHS) {
+        let path = timer.route;
+        let timed = from_fn_with_state(timer, timing::time_page);
+        pages = pages.route(path, get(view::show).layer(timed));
     }
     let pages = pages
         .route("/runs/{id}/log", get(log::log))

@@ -310,3 +310,19 @@ async fn a_live_page_sends_what_changed_and_nothing_else() {
         "{id}: {html}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pages_are_timed_by_route() {
+    let member = Member::start().await;
+    member.apply(FLEET).await.unwrap();
+    for path in ["/", "/", "/fleets/web-prod"] {
+        assert_eq!(http(&member, "GET", path, &[], "").await.0, 200);
+    }
+    let text = member.metrics.render();
+    for line in [
+        "oast_page_duration_seconds_count{route=\"/\"} 2",
+        "oast_page_duration_seconds_count{route=\"/fleets/{name}\"} 1",
+    ] {
+        assert!(text.contains(line), "{line} in {text}");
+    }
+}

@@ -230,6 +230,12 @@ fn document_at(uri: &Uri) -> Option<(String, u32, &str)> {
     Some((name.to_owned(), number.parse().ok()?, file))
 }
 
+/// Whether a URL requests live updates.
+pub(super) fn is_live(uri: &Uri) -> bool {
+    let mut words = uri.query().unwrap_or_default().split('&');
+    words.any(|word| word == LIVE || word == "live=")
+}
+
 /// Serves the page or the document at a URL.
 pub(super) async fn show(
     State(api): State<ApiService>,
@@ -245,8 +251,7 @@ pub(super) async fn show(
         let status = Status::new(Code::NotFound, message);
         return page::failed(&api, &visitor, &status);
     };
-    let mut words = uri.query().unwrap_or_default().split('&');
-    if words.any(|word| word == LIVE || word == "live=") {
+    if is_live(&uri) {
         return live::follow(&api, &shows, view, visitor);
     }
     match view.load(&api, &visitor, true).await {

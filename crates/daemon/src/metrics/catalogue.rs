@@ -117,6 +117,8 @@ catalogue! {
         "Requests answered, by kind (grpc, page) and HTTP status class.";
     HttpRequestSeconds = Histogram(FAST), "oast_http_request_duration_seconds", ["kind"],
         "Time from request headers to response headers.";
+    PageSeconds = Histogram(FAST), "oast_page_duration_seconds", ["route"],
+        "Time to answer a request for a web page, by route. The deployment board is /.";
     GrpcRequests = Counter, "oast_grpc_requests_total", ["method", "code"],
         "gRPC calls that ended, by method and status code.";
     HttpAcceptErrors = Counter, "oast_http_accept_errors_total", [],
