@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use crate::fail::CliError;
 pub use crate::sanitize::plain;
-pub use layout::{ColumnRules, adapt_to_terminal, facts, table, table_with};
+pub use layout::{ColumnRules, adapt_to_terminal, facts, prefixed_line, table, table_with};
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

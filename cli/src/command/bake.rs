@@ -4,8 +4,6 @@
 //! A layer's key is a hash of all its inputs. The farm records those inputs, so comparing two runs
 //! shows which one changed.
 
-use std::fmt::Write as _;
-
 use oast_daemon::exit::ProcessExit;
 use oast_proto::bake_keys::ChangedKeyPart;
 use oast_proto::v1;
@@ -16,7 +14,7 @@ use super::watch::run_id;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, ago, plain, short};
+use crate::output::{OutputArgs, ago, plain, prefixed_line, short};
 
 mod revoke;
 mod shell;
@@ -283,21 +281,17 @@ fn render_explanation(explained: &CacheExplanation) -> String {
             ),
             _ => String::new(),
         };
-        let _ = writeln!(
-            text,
-            "{word:4}  {}: {}{}",
+        let line = format!(
+            "{}: {}{}",
             plain(&step.title),
             plain(&step.why),
             plain(&made)
         );
+        text += &prefixed_line(&format!("{word:4}  "), &line);
         for part in &step.changed {
-            let _ = writeln!(
-                text,
-                "        {}: {} -> {}",
-                plain(&part.name),
-                one_line(&part.from),
-                one_line(&part.to)
-            );
+            let (from, to) = (one_line(&part.from), one_line(&part.to));
+            let line = format!("{}: {from} -> {to}", plain(&part.name));
+            text += &prefixed_line("        ", &line);
         }
     }
     text

@@ -248,6 +248,20 @@ fn render_facts(pairs: &[(&str, String)], style: OutputStyle) -> String {
     text
 }
 
+/// Renders `prefix` and `text` as one line, or wraps the text below its start to fit the terminal.
+pub fn prefixed_line(prefix: &str, text: &str) -> String {
+    render_prefixed_line(prefix, text, current_style())
+}
+
+fn render_prefixed_line(prefix: &str, text: &str, style: OutputStyle) -> String {
+    let indent = prefix.width();
+    let room = style.width.map_or(usize::MAX, |limit| {
+        limit.saturating_sub(indent).max(TEXT_WIDTH_MIN)
+    });
+    let lines = wrap_line(text, room).join(&format!("\n{}", " ".repeat(indent)));
+    format!("{prefix}{lines}\n")
+}
+
 /// Breaks a line between words. A word that is longer than `width` stays whole.
 fn wrap_line(line: &str, width: usize) -> Vec<String> {
     if line.width() <= width {
@@ -367,6 +381,17 @@ mod tests {
         assert_eq!(
             render_facts(&pairs, limited_to(24)),
             "Run   r-1\nNote  the canary failed\n      its gate\n"
+        );
+    }
+
+    #[test]
+    fn a_prefixed_line_wraps_below_its_text_only_if_the_width_is_limited() {
+        let (prefix, digest) = ("verified: ", "a".repeat(64));
+        let text = format!("the disk was signed: blake3 {digest}");
+        assert_eq!(prefixed_line(prefix, &text), format!("{prefix}{text}\n"));
+        assert_eq!(
+            render_prefixed_line(prefix, &text, limited_to(80)),
+            format!("verified: the disk was signed: blake3\n          {digest}\n")
         );
     }
 }

@@ -1,6 +1,5 @@
 //! `oast image sbom`, `provenance` and `verify`: print and verify an image's attestations.
 
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use super::get;
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
-use crate::output::{OutputArgs, facts, note};
+use crate::output::{OutputArgs, facts, note, prefixed_line};
 
 /// Maximum size of a document read from a farm or a file.
 const DOCUMENT_MAX: u64 = 64 << 20;
@@ -147,7 +146,7 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
 fn render_verdict(verdict: &VerifyOutput) -> String {
     let mut text = String::new();
     for line in &verdict.proved {
-        let _ = writeln!(text, "verified: {line}");
+        text += &prefixed_line("verified: ", line);
     }
     if verdict.key_of_the_farm {
         text += "The key came from this farm, so this only proves that nothing has changed.\nPass --key FILE to verify the signer.\n";
