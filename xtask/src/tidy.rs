@@ -18,6 +18,7 @@ mod cycles;
 mod dependencies;
 mod docs;
 mod files;
+mod function_names;
 mod lexer;
 mod licence;
 mod module_paths;
@@ -60,6 +61,12 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
         types.len()
     );
     problems.extend(names::unclear_types(&types));
+    let functions = function_names::FunctionCount::of(&texts);
+    println!(
+        "tidy: {} of {} free functions have one-word names",
+        functions.one_word, functions.total
+    );
+    problems.extend(functions.problem());
     problems.extend(names::retired_words(&texts));
     problems.extend(docs::decisions(&texts));
     problems.extend(docs::long_guides(&texts));
