@@ -162,17 +162,20 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "the members elect a leader within seconds; `oast operator raft list-peers` shows them"
         }
         (Code::Unavailable, Some("STORE_UNAVAILABLE")) => {
-            "the farm runs, but its store does not work: `oast operator store status` shows each member's access; see docs/runbooks/shared-store.md"
+            "the farm is running, but its store is not working: `oast operator store status` \
+             shows each member's access; see docs/runbooks/shared-store.md"
         }
         (Code::Unavailable, Some("PROVIDER")) => {
-            "the farm runs, but its members cannot reach the provider: try again, or use an access token"
+            "the farm is running, but its members cannot reach the provider: try again, or use an \
+             access token"
         }
         (Code::Unauthenticated, Some("NOT_ADMITTED")) => {
             "a farm administrator sets `[sign_in]` and `[[workloads]]` in the members' configuration"
         }
         // HTTP/2 reads a TLS alert as such a frame.
         (Code::Unavailable, None) if cause(status).contains("frame with invalid size") => {
-            "the address may expect TLS: write it as https://HOST:PORT, and add --ca FILE if the farm has its own authority"
+            "the address may expect TLS: write it as https://HOST:PORT, and add --ca FILE if the \
+             farm has its own CA"
         }
         (Code::Unavailable | Code::DeadlineExceeded, _) => {
             "is the farm running? `oast context show` shows its addresses; check `systemctl status oast-coordinator` on those hosts"
@@ -216,7 +219,8 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         _ if message.contains("is permanently revoked")
             || message.contains("is revoked, and that is for") =>
         {
-            "that is the layer's address, while `oast bake explain` shows keys; `oast image show VERSION` has the revocation's reason"
+            "that is the layer's address, while `oast bake explain` shows keys; `oast image show \
+             VERSION` shows the reason for the revocation"
         }
         (Code::Aborted, Some("MOVED")) => {
             "it was modified concurrently: run the command again to see the new state"
@@ -227,7 +231,7 @@ fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
         (Code::ResourceExhausted, Some("OVERLOADED")) => "try again in a moment",
         (Code::ResourceExhausted, Some("NO_SPACE")) => "free up space in the artifact store",
         (Code::Unimplemented, _) => {
-            "the members run another version: `oast version` and `oast whoami` show both"
+            "the members run a different version: `oast version` and `oast whoami` show both"
         }
         (Code::Internal, _) => "see the member's log for details",
         _ => return None,

@@ -45,10 +45,11 @@ pub struct Args {
     /// The team that owns the pipeline [default: OAST_TEAM, the context's team, or demo]
     #[arg(long)]
     team: Option<TeamName>,
-    /// How the repository is built [default: the first of these that it has]
+    /// How the repository is built [default: the first that is detected]
     #[arg(long, value_enum, value_name = "KIND", conflicts_with = "from_packer")]
     project: Option<ProjectKind>,
-    /// The base, whose packages the workers must reach [default: debian-13 on such a host, else debian-12]
+    /// Base image; workers must be able to download its packages [default: debian-13 on a Debian 13
+    /// host, otherwise debian-12]
     #[arg(long, value_enum, conflicts_with = "from_packer")]
     base: Option<DebianRelease>,
     /// The address of the fleet's load balancer
@@ -138,8 +139,8 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let own_path = format!("{prefix}{PIPELINE_PATH}");
     let below_top = (!prefix.is_empty()).then(|| {
         format!(
-            "Note: this is not the top of the Git repository. A push needs `path: {own_path}` in \
-             the farm's repository, and reads the pipeline's paths from the top."
+            "Note: this is not the top of the Git repository. For pushes, set `path: {own_path}` \
+             in the Repository; the pipeline's paths are then relative to the top."
         )
     });
     if let Some(template) = &args.from_packer {
@@ -168,7 +169,8 @@ fn draft(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     let mut run_arguments = Vec::new();
     if !prefix.is_empty() {
         advice.push(format!(
-            "Note: the paths in {PIPELINE_PATH} start at the top of the Git repository, with {prefix}."
+            "Note: the paths in {PIPELINE_PATH} are relative to the top of the Git repository, so \
+             they begin with {prefix}."
         ));
         let up = vec![".."; prefix.matches('/').count()].join("/");
         run_arguments = vec!["--dir".to_owned(), up, "-f".to_owned(), own_path];
@@ -201,7 +203,7 @@ fn next_steps(target: &InitTarget<'_>, farm_url: Option<&str>, run_arguments: &[
 }
 
 fn write_all(args: &Args) -> anyhow::Result<InitReport> {
-    const RENEW: &str = "from another version: delete it and run `oast init` to renew it";
+    const RENEW: &str = "from another version: delete it and run `oast init` to regenerate it";
     let folder = args
         .folder
         .canonicalize()

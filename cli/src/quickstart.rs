@@ -81,7 +81,7 @@ pub struct QuickstartArgs {
     /// Let fleets connect to this target with `local.connect`, such as 127.0.0.1:5432 (repeatable).
     #[arg(long, value_name = "HOST:PORT", value_parser = permit)]
     permit: Vec<String>,
-    /// Pull the images of Docker Hub, or of the registry HOST, from this URL (repeatable).
+    /// Use this URL as a mirror of Docker Hub, or of the registry HOST (repeatable).
     #[arg(long, value_name = "[HOST=]URL", value_parser = mirror::RegistryMirror::parse)]
     registry_mirror: Vec<mirror::RegistryMirror>,
     /// Skip the demo, and start an empty farm with the team `demo`.
@@ -195,7 +195,7 @@ async fn quickstart(
     }
     let counter = StepCounter::start(tasks)
         .await
-        .context("cannot listen for the steps")?;
+        .context("cannot listen for the demo steps' requests")?;
     layout.prepare(counter.address(), &args.permit, &args.registry_mirror)?;
     let waiting = ui.wait("starting three members, the local cloud and two workers");
     let (farm, events) = FarmNamespace::start(FarmSpec {

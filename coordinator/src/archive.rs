@@ -71,7 +71,7 @@ pub enum ArchiveError {
     #[error("use the index of finished runs")]
     Index(#[source] sled::Error),
     /// The index's directory is unusable.
-    #[error("make the index of finished runs")]
+    #[error("create the index of finished runs")]
     Folder(#[source] FileIoError),
     /// A record is corrupt or was written by a newer binary.
     #[error("read record {number} of the history")]

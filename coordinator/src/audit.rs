@@ -176,7 +176,7 @@ pub async fn run(
             match farm.write(request).await {
                 Ok(_) => waiting = None,
                 Err(error) => {
-                    warn!(%error, "The audit log could not be written; will try again.");
+                    warn!(%error, "The audit log could not be written; will retry.");
                 }
             }
         }
@@ -240,7 +240,7 @@ pub(crate) async fn seal(farm: &LedgerClient, provenance_signer: &ProvenanceSign
     let seal = match provenance_signer.sign(&sealed) {
         Ok(seal) => seal,
         Err(error) => {
-            warn!(%error, "The audit log could not be signed; will try again.");
+            warn!(%error, "The audit log could not be signed; will retry.");
             return false;
         }
     };
@@ -251,7 +251,7 @@ pub(crate) async fn seal(farm: &LedgerClient, provenance_signer: &ProvenanceSign
     match farm.write_as_leader(command).await {
         Ok(_) => true,
         Err(error) => {
-            warn!(%error, "The audit log could not be signed; will try again.");
+            warn!(%error, "The audit log could not be signed; will retry.");
             false
         }
     }

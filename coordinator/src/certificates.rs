@@ -51,13 +51,13 @@ impl CertificateService {
         if is_too_skewed(self.farm.status().borrow().skew_ms) {
             // The certificate would lock the worker out, which cannot replace it by itself.
             let message =
-                "this member's clock is wrong, so it cannot sign certificates: ask another member";
+                "this member's clock is wrong, so it cannot sign certificates: try another member";
             return Err(Status::unavailable(message));
         }
         let current = self.identity.current();
         let Some(issuer) = current.issuer() else {
-            let message = "this member has no issuer.pem and cannot sign certificates: ask \
-                 another member, or create one with `oast operator pki issue member`";
+            let message = "this member has no issuer.pem and cannot sign certificates: try \
+                           another member, or create one with `oast operator pki issue member`";
             return Err(status::error(
                 Code::FailedPrecondition,
                 "NO_ISSUER",

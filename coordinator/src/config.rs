@@ -425,7 +425,7 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 self.member == 0 && self.peers.is_empty(),
                 "join",
-                "cannot be used together with `member` and `peers`: the cluster assigns the id",
+                "cannot be used together with `member` and `peers`: the cluster assigns the ID",
             );
         }
         problems.require(
@@ -449,7 +449,7 @@ impl Validate for CoordinatorConfig {
             problems.require(
                 number,
                 "peers",
-                format!("`{id}` is not a member id: use 1, 2, 3 ..."),
+                format!("`{id}` is not a member ID: use 1, 2, 3 ..."),
             );
             problems.require(
                 is_address(address),
@@ -609,7 +609,7 @@ mod tests {
         for part in [
             "farm:",
             "member:",
-            "`x` is not a member id",
+            "`x` is not a member ID",
             "`here` is not a host:port",
             "heartbeat:",
         ] {

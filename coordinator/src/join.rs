@@ -67,7 +67,7 @@ pub async fn membership(
         });
     }
     let stamp = stamp(directory).map_err(WhoError::Disk)?;
-    tracing::info!(address, farm = %config.farm, "Requesting a member id from the cluster.");
+    tracing::info!(address, farm = %config.farm, "Requesting a member ID from the cluster.");
     let request = JoinRequest {
         cluster_id: config.farm.clone(),
         address,

@@ -125,7 +125,8 @@ pub enum LedgerReadError {
     Read(#[from] ReplicaReadError),
     /// The local state is too stale.
     #[error(
-        "this member has not heard from a leader for {}, and the request allows at most {bound:?}: ask another member or accept older data",
+        "this member has not heard from a leader for {}, and the request allows at most \
+         {bound:?}: try another member or accept older data",
         span(*age)
     )]
     Stale {
@@ -160,7 +161,8 @@ pub enum WriteError {
     Rejected(CommandRejection),
     /// No leader was found before the deadline.
     #[error(
-        "no leader was found within {} ms: a majority of the members must run and reach each other",
+        "no leader was found within {} ms: a majority of the members must be running and able to \
+         reach each other",
         within.as_millis()
     )]
     NoLeader {
@@ -169,7 +171,8 @@ pub enum WriteError {
     },
     /// The write was proposed, but its outcome was unknown at the deadline. It has a request id.
     #[error(
-        "the request did not commit within {} ms, but it may still take effect: retry with the same request id to find out",
+        "the request did not commit within {} ms, but it may still take effect: retry with the \
+         same request ID to find out",
         within.as_millis()
     )]
     Late {
@@ -178,7 +181,7 @@ pub enum WriteError {
     },
     /// The outcome is unknown, and the request has no id that would make a retry safe.
     #[error(
-        "the leader changed during this request: check whether it took effect, or send a request id"
+        "the leader changed during this request: check whether it took effect, or send a request ID"
     )]
     Unknown,
     /// Too many writes are pending.

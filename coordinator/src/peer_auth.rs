@@ -97,7 +97,7 @@ pub fn worker<T>(
         Some(_) => Err(Status::permission_denied("this is not a worker token")),
         // No tokens exist before the first command, so this one may still become valid.
         None if view.farm().name.is_empty() => {
-            Err(Status::unavailable("the farm is not initialised yet"))
+            Err(Status::unavailable("the farm is not initialized yet"))
         }
         None => Err(Status::unauthenticated("this token is unknown")),
     }

@@ -182,7 +182,7 @@ impl HistoryPruner {
                 }
                 // The state or the leader changed. The next sweep finds whatever was missed.
                 Err(error) => {
-                    warn!(%error, "Finished work was not pruned; the next sweep retries.")
+                    warn!(%error, "Finished work was not pruned; will retry in the next sweep.")
                 }
             }
         }
@@ -197,7 +197,7 @@ impl HistoryPruner {
         // Each command advances the start of the audit log.
         while let Some(command) = old_audits(&self.farm.view(), days, noted, self.clock.wall()) {
             if let Err(error) = self.farm.write_as_leader(command).await {
-                warn!(%error, "Old audit records were not removed; the next sweep retries.");
+                warn!(%error, "Old audit records were not removed; will retry in the next sweep.");
                 return;
             }
         }
@@ -218,7 +218,7 @@ impl HistoryPruner {
         };
         warn!(
             error,
-            "Old evidence was not removed; the next sweep retries."
+            "Old evidence was not removed; will retry in the next sweep."
         );
     }
 

@@ -47,7 +47,7 @@ pub async fn run(
                 }
                 Ok(Err(error)) => warn!(
                     error = %chain(&error),
-                    "Revoked layers could not be marked; will try again."
+                    "Revoked layers could not be marked; will retry."
                 ),
                 Err(fault) => warn!(error = %fault, "Revoked layers could not be marked."),
             }

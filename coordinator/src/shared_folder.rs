@@ -130,7 +130,7 @@ impl FolderKind {
             Ok(Some(id)) => Err(FolderFault::wrong(
                 FolderState::Foreign,
                 folder,
-                &format!("its id is {id}, but the farm's is {recorded}"),
+                &format!("its ID is {id}, but the farm's is {recorded}"),
             )),
             Ok(None) => Err(FolderFault::wrong(
                 FolderState::Empty,
@@ -232,7 +232,8 @@ impl FolderFault {
 
     pub(crate) fn wrong(state: FolderState, folder: &Path, cause: &str) -> FolderFault {
         let advice = format!(
-            "{cause}; mount the farm's folder there, or run `oast operator store accept` if that is lost"
+            "{cause}; mount the farm's folder there, or run `oast operator store accept` if it is \
+             lost"
         );
         FolderFault::new(state, folder, &advice)
     }

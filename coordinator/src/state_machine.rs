@@ -213,7 +213,7 @@ impl StateMachine for LedgerMachine {
 
     fn decode(kind: u32, body: &Bytes) -> Result<CommandRequest, UndecodableCommand> {
         if kind == 0 || kind > Command::LAST_KIND {
-            let problem = format!("kinds up to {} are known", Command::LAST_KIND);
+            let problem = format!("only kinds up to {} are supported", Command::LAST_KIND);
             return Err(UndecodableCommand { kind, problem });
         }
         let request = CommandRequest::unpack(body).map_err(|err| UndecodableCommand {
@@ -228,7 +228,8 @@ impl StateMachine for LedgerMachine {
             && to > VERSION
         {
             let problem = format!(
-                "it raises the cluster version to {to}, versions up to {VERSION} are known"
+                "it raises the cluster version to {to}, but only versions up to {VERSION} are \
+                 supported"
             );
             return Err(UndecodableCommand { kind, problem });
         }

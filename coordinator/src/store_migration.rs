@@ -199,11 +199,11 @@ pub(crate) fn obstacles(
         // Pushes wait during the switch, so it must not begin while a member is down.
         if is_silent && (!is_confirmed || phase == MigrationPhase::Copying) {
             found.push(format!(
-                "member {member}, which does not respond: start it, or remove it from the group"
+                "member {member}, which is not responding: start it, or remove it from the cluster"
             ));
         } else if !is_confirmed {
             found.push(format!(
-                "member {member} to confirm the phase: if this takes long, read its log"
+                "member {member} to confirm the phase: if this takes too long, check its log"
             ));
         }
     }

@@ -167,7 +167,7 @@ impl WebhookState {
         };
         let left = (began + ANSWER_WITHIN).saturating_sub(clock.monotonic());
         let reply = timeout(&**clock, left, acting).await.unwrap_or_else(|_| {
-            let why = "the farm did not record it in time: deliver it again";
+            let why = "the farm did not record it in time: redeliver it";
             Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why))
         });
         match meaning {
@@ -206,7 +206,7 @@ fn started_nothing(why: impl Into<String>) -> WebhookReply {
 }
 
 fn busy_reply() -> WebhookReply {
-    let why = "too many deliveries at once: deliver it again";
+    let why = "too many deliveries at once: redeliver it";
     webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why)
 }
 

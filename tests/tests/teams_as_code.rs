@@ -225,7 +225,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
     fs::write(&old, repository("shop", "old"))?;
     let renamed = old.with_extension("yaml.txt");
     fs::rename(old, &renamed)?;
-    let unread = ["not read from farm/shop/repository-old.yaml.txt"];
+    let unread = ["nothing is read from farm/shop/repository-old.yaml.txt"];
     fails(lead, "apply -f farm --prune --team shop --yes", 1, &unread)?;
     has(&run(lead, "apply -f farm")?, &["warning: nothing is read"])?;
     fs::remove_file(renamed)?;
@@ -254,7 +254,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
         &by_default,
         "apply -f farm --prune --yes",
         64,
-        &["needs one scope"],
+        &["needs exactly one scope"],
     )?;
     fails(
         lead,
@@ -278,7 +278,7 @@ fn as_code(root: &Cli, lead: &Cli, folder: &Path) -> Result<()> {
 
     // The team's hosted repository outlives its resource, and keeps the team.
     let refused = [
-        "error: Team ads would be refused",
+        "error: Team ads would be rejected",
         "hosted repository `web`",
     ];
     fails(
@@ -362,13 +362,13 @@ fn dry_run(root: &Cli, _: &Cli, folder: &Path) -> Result<()> {
     let quota = "quota of 2 instances";
     has(
         &run(root, plain)?,
-        &["warning: Fleet web would be refused", quota],
+        &["warning: Fleet web would be rejected", quota],
     )?;
     fails(
         root,
         pruning,
         1,
-        &["error: Fleet web would be refused", quota],
+        &["error: Fleet web would be rejected", quota],
     )?;
     declare(3)?;
     let said = run(root, pruning)?;

@@ -32,7 +32,7 @@ use prune::PruneScope;
 /// Create or update fleets, repositories and teams from files
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Resource file, directory of them, or `-` for standard input; may be repeated
+    /// Resource file, directory of resource files, or `-` for standard input; may be repeated
     #[arg(short, long = "file", value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Only show what would change
@@ -50,7 +50,7 @@ pub struct Args {
     /// Prune in every team, and delete the teams that the files do not name
     #[arg(long, requires = "prune")]
     all_teams: bool,
-    /// Revoke the tokens that removed members hold or created in their team
+    /// Revoke the tokens that removed members hold or have created in their team
     #[arg(long)]
     revoke_tokens: bool,
     /// Skip the confirmation
@@ -85,7 +85,7 @@ fn prune_scope(args: &Args) -> Result<Option<PruneScope>, CliError> {
         (false, ..) => Ok(None),
         (true, Some(team), false) => Ok(Some(PruneScope::Team(team))),
         (true, None, true) => Ok(Some(PruneScope::AllTeams)),
-        (true, ..) => Err(CliError::usage("--prune needs one scope")
+        (true, ..) => Err(CliError::usage("--prune needs exactly one scope")
             .hint("add either --team TEAM or --all-teams; --dry-run shows what would be deleted")),
     }
 }
@@ -142,7 +142,10 @@ async fn apply(
         }
         let refusals = match trial::refusals(&client, &changed, &undeclared, args.hold).await {
             Ok(refusals) => refusals,
-            Err(status) => vec![format!("the changes cannot be tried: {}", status.message())],
+            Err(status) => vec![format!(
+                "the changes cannot be previewed: {}",
+                status.message()
+            )],
         };
         // Without --prune, scripts rely on the exit code of released versions.
         would_fail = args.dry_run && args.prune && !refusals.is_empty();
@@ -239,7 +242,8 @@ async fn check_former_names(
             let current = super::resource::current_team(&stored, team);
             if let Some(other) = seen.insert(current, team) {
                 let message = format!(
-                    "{kind} `{name}` is declared twice: `{other}` and `{team}` are names of one team"
+                    "{kind} `{name}` is declared twice: `{other}` and `{team}` are names of the \
+                     same team"
                 );
                 let hint = format!("keep one of the two, with `team: {current}`");
                 return Err(CliError::failed(plain(&message)).hint(plain(&hint)).into());

@@ -286,7 +286,7 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
         args.output.list(
             &changes,
             |change| &change.object,
-            "The audit log is empty. It records changes from cluster version 3 on.",
+            "The audit log is empty. It records changes from cluster version 3 onward.",
             |changes| {
                 let rows = changes.iter().map(|change| {
                     let team = match change.team.as_str() {

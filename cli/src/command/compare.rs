@@ -20,7 +20,7 @@ pub struct Args {
     /// The release to compare it with, in the same notation
     #[arg(value_name = "TO")]
     to: String,
-    /// Fleet whose settings the releases have
+    /// Fleet that the releases belong to
     #[arg(long, value_name = "FLEET")]
     fleet: Option<String>,
     /// Open the page in a browser

@@ -34,7 +34,7 @@ enum ContextCommand {
         /// Context name [default: the current context]
         name: Option<String>,
     },
-    /// Save a connection under a name; its token is read from standard input
+    /// Save a connection as a context; its token is read from standard input
     Set {
         /// Context name
         name: String,

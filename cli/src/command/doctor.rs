@@ -278,7 +278,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
     match answer {
         Ok(who) => {
             let said = format!(
-                "{} at {members}, you are {} ({})",
+                "{} at {members}, signed in as {} ({})",
                 who.farm, who.name, who.role
             );
             let own = env!("CARGO_PKG_VERSION");
@@ -290,7 +290,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                     None,
                 )
             } else {
-                let differ = format!("the farm has {}, this program is {own}", who.version);
+                let differ = format!("the farm runs {}, but this program is {own}", who.version);
                 finding(
                     "farm version",
                     PreflightOutcome::Limited,
@@ -380,7 +380,7 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
         (*owner != repository.team).then(|| {
             let (name, url) = (&repository.name, &repository.url);
             let found = format!(
-                "{name} of team {} names {url} of team {owner}",
+                "{name} of team {} uses {url}, which belongs to team {owner}",
                 repository.team
             );
             let fix = format!(

@@ -55,7 +55,7 @@ enum FleetCommand {
     },
     /// Print or follow the logs of the instances
     Logs(logs::FleetLogsArgs),
-    /// Run a command or a shell in an instance, and exit with its code
+    /// Run a command or a shell in an instance, and return its exit code
     Exec(exec::ExecArgs),
     /// Show CPU, memory, restarts and errors per release and instance
     Top(top::TopArgs),

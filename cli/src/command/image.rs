@@ -104,7 +104,7 @@ enum ImageCommand {
         /// web (the newest), web:3 or web@channel
         #[arg(value_name = "NAME[:V|@CHANNEL]")]
         version: String,
-        /// Print the farm's public key that verifies it instead
+        /// Print the farm's public key for verifying it instead
         #[arg(long)]
         key: bool,
         #[command(flatten)]

@@ -23,10 +23,10 @@ use browser::BrowserLogin;
 /// Sign in as a user or as the current CI job
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Sign in as a user through a browser on this machine; the default if there is one
+    /// Sign in as a user through a browser on this machine (the default if one is available)
     #[arg(long)]
     browser: bool,
-    /// Loopback port to which the browser returns; implies --browser [default: a free port]
+    /// Loopback port for the browser's redirect; implies --browser [default: a free port]
     #[arg(long, value_parser = clap::value_parser!(u16).range(i64::from(PORT_MIN)..))]
     port: Option<u16>,
     /// Sign in as a user with a code that you enter in any browser
@@ -80,7 +80,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 .as_ref()
                 .is_some_and(|it| job::has_audience(it, audience))
         {
-            note("warning: --audience has no effect here: only a job of GitHub Actions chooses it");
+            note("warning: --audience has no effect here: it applies only to GitHub Actions jobs");
         }
         let signed_in = match &job {
             Some(id_token) => client.exchange(id_token).await?,
@@ -114,10 +114,10 @@ fn job_identity(choice: &JobIdentityChoice) -> anyhow::Result<Option<Secret<Stri
     }
     let denied = |message: &str| CliError::new(ProcessExit::Denied, message);
     let error = if process_env("SYSTEM_OIDCREQUESTURI").is_some() {
-        denied("this step of Azure Pipelines has no SYSTEM_ACCESSTOKEN")
+        denied("this Azure Pipelines step has no SYSTEM_ACCESSTOKEN")
             .hint("add `env: { SYSTEM_ACCESSTOKEN: $(System.AccessToken) }` to the step")
     } else if choice.service_connection.is_some() {
-        denied("--service-connection needs a job of Azure Pipelines")
+        denied("--service-connection works only in an Azure Pipelines job")
             .hint("its agent sets SYSTEM_OIDCREQUESTURI")
     } else if job::is_ci(&process_env) {
         denied("this CI job has no identity token")
@@ -150,7 +150,7 @@ async fn as_user(client: &FarmClient, args: &Args) -> anyhow::Result<v1::SignedI
         return login.finish(client).await;
     }
     if args.wants_browser() {
-        let error = CliError::failed("this member is too old for a sign-in through the browser");
+        let error = CliError::failed("this member is too old for browser sign-in");
         return Err(error.hint("upgrade it, or use --device-code").into());
     }
     device::finish(client, &login.begun).await

@@ -52,7 +52,7 @@ async fn test(args: &TestArgs) -> anyhow::Result<ProcessExit> {
         .await?;
     if response.results.is_empty() {
         let error = CliError::failed(format!("team {team} has no notification rules"));
-        let hint = "add `notifications` to its Team file, and apply that";
+        let hint = "add `notifications` to its Team file, and apply the file";
         return Err(error.hint(hint).into());
     }
     let results = response.results.into_iter();

@@ -24,7 +24,7 @@ pub struct ListArgs {
     output: OutputArgs,
 }
 
-/// Show one run, image, fleet and more; without a name, list them
+/// Show a run, image, fleet or other object, or list them
 #[derive(Debug, clap::Args)]
 pub struct ShowArgs {
     /// Resource type

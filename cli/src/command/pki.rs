@@ -72,7 +72,8 @@ pub enum IssueCommand {
         /// Lifetime of the member's issuing certificate [default: 730d]
         #[arg(long = "issuer-ttl", alias = "issuer-life", value_name = "TIME")]
         issuer_life: Option<TimeSpan>,
-        /// URL of the farm's container, for this and later members [default: as for the last member]
+        /// URL of the farm's container, for this and later members [default: that of the last
+        /// member issued]
         #[arg(long, value_name = "URL", value_parser = container_url, conflicts_with = "replace")]
         store: Option<String>,
         /// Renew a member's certificates; its configuration and peer secret are not written again
@@ -196,12 +197,14 @@ fn issue(
             copy_command(out, host, at)
         ),
         true => format!(
-            "When all members are issued, copy this directory: scp -r {} root@{host}:{}",
+            "When all members have their certificates, copy this directory: scp -r {} \
+             root@{host}:{}",
             out.display(),
             at.display()
         ),
         false => format!(
-            "Move the files of {} to the member, make them readable only by it, and set their directory in its configuration: [tls] dir = ...",
+            "Move the files of {} to the member, make them readable only by its user, and set \
+             their directory in its configuration: [tls] dir = ...",
             out.display()
         ),
     });

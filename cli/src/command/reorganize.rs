@@ -100,7 +100,7 @@ pub async fn move_resource(
         };
         send_move(client, request)
     };
-    let question = format!("Move all of this to team {}?", args.to);
+    let question = format!("Move all of these to team {}?", args.to);
     reorganize(output, args.consent, &args.name, &question, send).await
 }
 

@@ -60,7 +60,7 @@ struct ConnectOptions {
     /// Name of the Repository [default: the last part of the URL]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Product of a self-hosted server: github, azure-devops, gitlab, bitbucket or gitea
+    /// Type of a self-hosted server: github, azure-devops, gitlab, bitbucket or gitea
     #[arg(long, value_name = "KIND", value_parser = parse_kind)]
     kind: Option<GitHostKind>,
     /// Base URL of the host's API [default: derived from the clone URL]
@@ -87,7 +87,8 @@ struct ConnectOptions {
     /// Do not post commit statuses
     #[arg(long)]
     no_statuses: bool,
-    /// The farm's address for the Git host [default: the members' `public_url`, or this CLI's]
+    /// Address at which the Git host reaches the farm [default: the members' `public_url`, or this
+    /// CLI's]
     #[arg(long, value_name = "URL")]
     farm_url: Option<String>,
 }
@@ -228,17 +229,17 @@ fn check_is_usable(spec: &RepositorySpec, is_http: bool) -> Result<(), CliError>
         )
     } else if spec.git_host().is_none() {
         (
-            "the URL does not show which Git host has the repository",
+            "the Git host cannot be determined from the URL",
             "pass the clone URL that the host shows, and --kind github, azure-devops, gitlab, bitbucket or gitea",
         )
     } else if spec.host_secret().is_none() {
         (
-            "standard input has no token",
+            "standard input contains no token",
             "pipe it in, or name its secret with --secret NAME",
         )
     } else if !is_http && spec.credentials.is_none() {
         (
-            "a token cannot fetch from this URL",
+            "a token cannot be used to fetch from this URL",
             "pass the HTTPS URL, or the secret of an SSH key with --credentials NAME",
         )
     } else {
@@ -257,13 +258,15 @@ fn delivery_conditions(
     let mut conditions = Vec::new();
     if kind == Some(GitHostKind::Gitea) && has_private_address(webhook) {
         conditions.push(
-            "Gitea delivers to this address only if its `webhook.ALLOWED_HOST_LIST` allows it.",
+            "Gitea delivers webhooks to this address only if its `webhook.ALLOWED_HOST_LIST` \
+             allows it.",
         );
     }
     let is_its_address = |url: &str| webhook.starts_with(&format!("{url}/"));
     if webhook.starts_with("https://") && private_ca_url.is_some_and(is_its_address) {
         conditions.push(
-            "The host delivers only if it trusts the farm's CA. Otherwise pass an address with a public certificate as --farm-url URL.",
+            "The Git host delivers webhooks only if it trusts the farm's CA. Otherwise pass an \
+             address with a public certificate as --farm-url URL.",
         );
     }
     conditions
@@ -370,7 +373,8 @@ async fn try_login(repository: &RepositorySpec, value: &Secret<Vec<u8>>) -> Resu
     let host = GitHostConnector::new(SystemClock::shared()).client(project, login);
     match host.check_permission(HostPermission::Repository).await {
         Err(error) if error.kind == HostFailure::Permission => {
-            let hint = "nothing was changed; if the host admits only the members, store the token with `oast secret set` and pass --secret NAME";
+            let hint = "nothing was changed; if only the members can reach the host, store the \
+                 token with `oast secret set` and pass --secret NAME";
             Err(CliError::failed(plain(&error.message)).hint(hint))
         }
         _ => Ok(()),

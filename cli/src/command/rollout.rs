@@ -56,7 +56,7 @@ enum RolloutCommand {
         /// Only rollouts in this phase, such as rolled_back; may be repeated
         #[arg(long = "phase", alias = "status", value_name = "PHASE")]
         phases: Vec<String>,
-        /// Only rollouts started since: 2h (ago) or 2026-11-23T06:00:00Z
+        /// Only rollouts started since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
         #[arg(long, value_name = "TIME", value_parser = time)]
         since: Option<u64>,
         /// Maximum number of rollouts
@@ -115,7 +115,7 @@ enum RolloutCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Roll a fleet back to its previous version, or during a rollout to its stable one
+    /// Roll a fleet back to its previous version, or to its stable one during a rollout
     Rollback(rollback::RollbackArgs),
     /// Approve a rollout
     Approve(control::ControlArgs),
@@ -428,7 +428,7 @@ pub async fn abort(
             rollout = get(&client, id).await?;
         }
         Some(hook) => note(format!(
-            "The rollback waits for hook {}. To stop it: oast rollout abort {id} --force",
+            "The rollback is waiting for hook {}. To stop it: oast rollout abort {id} --force",
             plain(&hook.command)
         )),
         None => {}

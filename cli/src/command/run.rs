@@ -159,10 +159,10 @@ pub struct RunListArgs {
     /// Only runs in this phase, such as failed; may be repeated
     #[arg(long = "phase", alias = "status", value_name = "PHASE")]
     phases: Vec<String>,
-    /// Only runs started since: 2h (ago) or 2026-11-23T06:00:00Z
+    /// Only runs started since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<u64>,
-    /// Only runs started before: 2h (ago) or 2026-11-23T06:00:00Z
+    /// Only runs started before this time, such as 2h (ago) or 2026-11-23T06:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     until: Option<u64>,
     /// Maximum number of runs

@@ -42,8 +42,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             note(format!("warning: {}", plain(warning)));
         }
         if args.output.is_text() && results.hits.is_empty() && results.packages.is_empty() {
-            note("Nothing was found. A commit needs at least 7 digits and a run of its own.");
-            note("A package needs its full name, or a pattern such as 'libssl*'.");
+            note(
+                "Nothing was found. To find a commit, enter at least 7 digits; only commits that \
+                 have a run are found.",
+            );
+            note("To find a package, enter its full name or a pattern such as 'libssl*'.");
         }
         let value = json::SearchResults::from(results.clone());
         if args.output.format == OutputFormat::Name {

@@ -59,14 +59,14 @@ enum SecretCommand {
         /// Remove the pipeline restriction
         #[arg(long, conflicts_with = "pipelines")]
         any_pipeline: bool,
-        /// Give it to pull requests too, except those from forks [default: unchanged; new secrets
-        /// go to none]
+        /// Also give it to pull requests, except those from forks [default: unchanged; off for new
+        /// secrets]
         #[arg(long)]
         pull_requests: bool,
         /// Withhold it from pull requests
         #[arg(long, conflicts_with = "pull_requests")]
         no_pull_requests: bool,
-        /// Keep the trailing newline of a piped value, as key files need
+        /// Keep the trailing newline of a piped value, which key files require
         #[arg(long)]
         keep_newline: bool,
     },
@@ -495,10 +495,10 @@ fn describe_vault(sync: &v1::KeyVaultSync) -> Vec<String> {
 /// Describes which runs receive a secret.
 fn describe_scope(secret: &json::Secret) -> String {
     if !secret.fleet.is_empty() {
-        return format!("fleet {}, no step", secret.fleet);
+        return format!("fleet {}, no steps", secret.fleet);
     }
     if !secret.notification_rule.is_empty() && secret.repository.is_empty() {
-        return format!("notification rule {}, no step", secret.notification_rule);
+        return format!("notification rule {}, no steps", secret.notification_rule);
     }
     let pipelines = match secret.pipelines.as_slice() {
         [] => String::new(),
@@ -511,9 +511,9 @@ fn describe_scope(secret: &json::Secret) -> String {
     };
     match (secret.repository.as_str(), secret.branches.as_slice()) {
         ("", []) => format!("every run{pulls}{pipelines}"),
-        ("", [only]) if only == NO_STEP_BRANCH && !secret.pull_requests => "no step".to_owned(),
+        ("", [only]) if only == NO_STEP_BRANCH && !secret.pull_requests => "no steps".to_owned(),
         ("", branches) => format!("runs of {}{pulls}{pipelines}", branches.join(", ")),
-        (repository, _) => format!("repository {repository}, no step"),
+        (repository, _) => format!("repository {repository}, no steps"),
     }
 }
 

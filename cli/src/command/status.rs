@@ -29,7 +29,7 @@ use crate::output::{ColumnRules, OutputArgs, ago, facts, or_dash, plain, short, 
 /// Maximum number of a commit's runs that are shown.
 const RUNS_MAX: u32 = 10;
 
-/// Show this commit's runs, its fleets and what needs you
+/// Show this commit's runs, fleets and pending actions
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Outside a Git repository, it shows all fleets.")]
 pub struct Args {

@@ -69,7 +69,7 @@ mod tests {
         for (wanted, why) in [
             ("4", "no step `4`"),
             ("inst", "more than one"),
-            ("x", "no step"),
+            ("x", "no steps"),
         ] {
             let fail = number(&run, wanted).expect_err(wanted).to_string();
             assert!(fail.contains(why), "{fail}");

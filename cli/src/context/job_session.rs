@@ -107,8 +107,9 @@ impl TokenRenewer for JobSession {
     }
 
     fn id_token(&self) -> anyhow::Result<Secret<String>> {
-        job::token(&process_env, &self.record.choice)?
-            .context("this step lacks the variables with which `oast login` got the job's identity")
+        job::token(&process_env, &self.record.choice)?.context(
+            "this step lacks the variables that `oast login` used to obtain the job's identity",
+        )
     }
 
     fn record(&mut self, signed_in: &v1::SignedIn) -> anyhow::Result<()> {

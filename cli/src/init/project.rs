@@ -53,10 +53,10 @@ impl ProjectKind {
                 release.pick("Node.js 18", "Node.js 20"),
                 "the project or a dependency",
             ),
-            ProjectKind::Gradle => return "has no Gradle or Java that suits the build".to_owned(),
+            ProjectKind::Gradle => return "has no suitable version of Gradle or Java".to_owned(),
             ProjectKind::Dockerfile | ProjectKind::Php => return "lacks the tools".to_owned(),
         };
-        format!("has {tool}, and {requirement} asks for another version")
+        format!("has {tool}, and {requirement} requires a different version")
     }
 
     /// The recipe, or why the repository has no service of this kind.

@@ -291,7 +291,7 @@ impl DemoContext {
         });
         match timeout(&SystemClock, WAIT, settled).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => bail!("the fleet is no longer watched"),
+            Ok(Err(_)) => bail!("the watch of the fleet ended"),
             Err(_) => bail!("the fleet did not reach {version} within {WAIT:?}"),
         }
     }

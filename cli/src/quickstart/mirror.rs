@@ -17,14 +17,14 @@ impl RegistryMirror {
     /// Parses `[HOST=]URL`.
     pub fn parse(text: &str) -> Result<RegistryMirror, String> {
         let (host, url) = text.split_once('=').unwrap_or((DEFAULT_HOST, text));
-        let host = registry_host(host).ok_or("HOST is a name and an optional port")?;
+        let host = registry_host(host).ok_or("HOST must be a name with an optional port")?;
         let is_origin = |url: &Url| {
             matches!(url.scheme(), "http" | "https")
                 && url.username().is_empty()
                 && url.password().is_none()
         };
         let url = Url::parse(url).ok().filter(is_origin);
-        let url = url.ok_or("write a URL without a login, such as http://127.0.0.1:5000")?;
+        let url = url.ok_or("use a URL without credentials, such as http://127.0.0.1:5000")?;
         Ok(RegistryMirror { host, url })
     }
 }

@@ -62,7 +62,7 @@ fn missing_paths(
                 "a push reads paths from the top of the repository: write `{}{shown}`",
                 place.prefix
             ),
-            false => "correct the path, which starts at the top of the repository".to_owned(),
+            false => "correct the path, which is relative to the top of the repository".to_owned(),
         };
         let problem = oast_dockerfile::DockerfileError {
             file: report.file.clone(),

@@ -206,7 +206,9 @@ impl ApiCaller {
 /// The caller of this request.
 pub(super) fn caller<T>(request: &tonic::Request<T>) -> Result<ApiCaller, Status> {
     let caller = request.extensions().get::<ApiCaller>().cloned();
-    caller.ok_or_else(|| status::unauthenticated("this call needs `authorization: Bearer <token>`"))
+    caller.ok_or_else(|| {
+        status::unauthenticated("this call requires `authorization: Bearer <token>`")
+    })
 }
 
 impl ApiService {
@@ -301,7 +303,7 @@ impl ApiService {
             scheme.eq_ignore_ascii_case("bearer").then(|| rest.trim())
         });
         let Some(token) = bearer else {
-            let message = "this call needs `authorization: Bearer <token>`";
+            let message = "this call requires `authorization: Bearer <token>`";
             return Err(status::unauthenticated(message));
         };
         let hops = headers.get(forward::HOPS);

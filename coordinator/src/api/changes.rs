@@ -123,7 +123,8 @@ fn check_resumable(view: &FarmView, from: Seq) -> Result<(), Status> {
         ("FUTURE", message)
     } else if from < oldest {
         let message = format!(
-            "changes up to {oldest} are compacted on this member: ask another one, or list again and watch from {newest}"
+            "changes up to {oldest} have been compacted on this member: try another member, or \
+             list again and watch from {newest}"
         );
         ("COMPACTED", message)
     } else {

@@ -84,7 +84,7 @@ impl ApiService {
                 error: Some(error), ..
             }) => error,
             Some(seen) => return Ok(seen),
-            None => "no worker that reaches its provider is connected".to_owned(),
+            None => "no worker with access to its provider is connected".to_owned(),
         };
         let message = format!("the instances of fleet `{name}` are not observed: {why}");
         Err(status::error(Code::Unavailable, "NO_WORKER", message))
@@ -96,7 +96,9 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
     let target = fleet.target.as_ref().map(|target| &target.version);
     let message = match target.or(fleet.good.as_ref()) {
         None => {
-            format!("fleet `{name}` runs no version yet: roll out one whose pipeline has `app`")
+            format!(
+                "fleet `{name}` does not run a version yet: roll out one whose pipeline has `app`"
+            )
         }
         Some(version) if is_windows(view, version) => format!(
             "fleet `{name}` runs Windows, which has no guest daemon: use `azure.logs` and Azure's Run Command"

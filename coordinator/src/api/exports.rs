@@ -238,7 +238,7 @@ impl ApiService {
 
     pub(super) async fn exports(&self, caller: &ApiCaller) -> Result<Vec<v1::Export>, Status> {
         if !caller.principal.has_farm_role(AccessVerb::View.needs()) {
-            let message = "exports concern every team: use a token with a farm-wide role";
+            let message = "exports cover all teams: use a token with a farm-wide role";
             return Err(status::error(Code::PermissionDenied, "DENIED", message));
         }
         let exports = self.read_ledger(caller).await?.farm().exports.clone();
@@ -267,7 +267,7 @@ impl ApiService {
         let id = request_id(&asked.request_id)?;
         let mut targets = ExportTarget::ALL.into_iter();
         let Some(target) = targets.find(|target| target.as_str() == asked.destination) else {
-            let message = "a destination is `log-analytics` or `traces`";
+            let message = "the destination must be `log-analytics` or `traces`";
             return Err(status::invalid("destination", message));
         };
         let change = ExportChange::Forget;

@@ -53,7 +53,8 @@ impl ApiService {
         match wrong {
             Some(address) if !internal_ports.any(|port| port == api_port) => {
                 let message = format!(
-                    "`{address}` has the API port; use the new member's internal port: `tls.listen` in its configuration, 7444 by default"
+                    "`{address}` uses the API port; use the new member's internal port: \
+                     `tls.listen` in its configuration, 7444 by default"
                 );
                 Err(status::error(
                     Code::FailedPrecondition,
@@ -117,7 +118,8 @@ impl ApiService {
             Ok(Ok(status)) => Ok(status.leader.unwrap_or(0)),
             _ => {
                 let message = format!(
-                    "member {} did not take over in time; this member still leads: try again",
+                    "member {} did not take over in time; this member is still the leader: try \
+                     again",
                     heir.members.first().copied().unwrap_or(0)
                 );
                 Err(status::error(Code::Unavailable, "HANDING_OVER", message))

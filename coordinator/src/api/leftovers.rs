@@ -22,7 +22,8 @@ pub(super) fn of_deletion(
             let moved = fleet.filter(|fleet| view.leaves_foreign_disks(&fleet.spec));
             left.extend(moved.map(|fleet| {
                 format!(
-                    "Its data disks carry the name of its first team, so its name stays taken: delete them, then `oast resource release fleet {}`.",
+                    "Its data disks are labeled with its original team, so its name remains in \
+                     use: delete them, then run `oast resource release fleet {}`.",
                     fleet.spec.name
                 )
             }));
@@ -64,7 +65,8 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
     }
     if !deletes_sets {
         left.push(
-            "Its empty scale sets stay: Oast deletes them from cluster version 4 on.".to_owned(),
+            "Its empty scale sets stay: Oast deletes them from cluster version 4 onward."
+                .to_owned(),
         );
     }
     let mut disks = azure
@@ -91,7 +93,9 @@ pub(super) fn of_release(view: &Ledger, kind: RetainedKind) -> Vec<String> {
         RetainedKind::Fleet => left.push("Any scale sets and data disks stay at the provider."),
         RetainedKind::Image => {
             if !view.has(Feature::VersionExpiry) {
-                left.push("Any gallery copies stay: Oast deletes them from cluster version 4 on.");
+                left.push(
+                    "Any gallery copies stay: Oast deletes them from cluster version 4 onward.",
+                );
             }
             left.push(
                 "Its files stay in the store until they are collected; see `oast operator store collect`.",

@@ -41,7 +41,7 @@ const POSITIONS_MAX: usize = 10_000;
 /// The step of lines that belong to the task itself.
 const NO_STEP: u16 = u16::MAX;
 /// The line that takes the place of a lost segment.
-const LOST: &str = "the log of this task is missing in the farm's store";
+const LOST: &str = "the log of this task is missing from the farm's store";
 
 type CursorKey = (TaskId, u64);
 

@@ -78,7 +78,7 @@ impl Operator for ApiService {
         };
         let name = asked.name;
         if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
-            let message = format!("a token has a name of at most {NAME_MAX} characters");
+            let message = format!("a token's name can have at most {NAME_MAX} characters");
             return Err(status::invalid("name", message));
         }
         let team = match self.optional_team(&caller, &asked.team)? {

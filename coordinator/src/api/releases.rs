@@ -64,7 +64,7 @@ impl ApiService {
         let plan = plan.with_hooks(view.hooks_for(fleet, request, &settings));
         let frozen = view
             .frozen(name)
-            .map(|frozen| format!("it waits while the fleet is frozen {frozen}"));
+            .map(|frozen| format!("it will wait while the fleet is frozen {frozen}"));
         let findings = seen.findings.iter().map(ToString::to_string);
         let warnings = frozen.into_iter().chain(findings).collect();
         let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
@@ -131,7 +131,8 @@ pub(super) fn settings_notes(view: &Ledger, wanted: &Resource, hold: bool) -> Ve
             "Running instances keep their old `local`. To update them: oast fleet restart {name}"
         ));
         notes.push(
-            "`local` is not part of a release, so a rollback keeps the new one. It must also suit the current release."
+            "`local` is not part of a release, so a rollback keeps the new one. It must also work \
+             with the current release."
                 .to_owned(),
         );
     }
@@ -155,7 +156,7 @@ fn delay(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec, hold: bool) -> O
     if is_queued {
         let active = stored.active?;
         return Some(format!(
-            "The settings of fleet {name} roll out when {active} has ended."
+            "The settings of fleet {name} will roll out after {active} ends."
         ));
     }
     let version = &stored.target.as_ref()?.version;
@@ -164,9 +165,10 @@ fn delay(view: &Ledger, stored: &FleetRecord, spec: &FleetSpec, hold: bool) -> O
             Err(rejection) if !hold => {
                 format!("Fleet {name} does not run its declared settings: {rejection}")
             }
-            Err(_) => format!("The settings of fleet {name} wait for its next version."),
+            Err(_) => format!("The settings of fleet {name} are held until its next version."),
             Ok(_) => format!(
-                "The settings of fleet {name} wait for its next version. To roll them out now: oast rollout start {name} {version}"
+                "The settings of fleet {name} are held until its next version. To roll them out \
+                 now: oast rollout start {name} {version}"
             ),
         },
     )

@@ -51,7 +51,7 @@ impl ApiService {
         let mut refusals = Vec::new();
         for (name, answer) in names.iter().zip(answers) {
             if let Err(rejection) = answer {
-                refusals.push(format!("{name} would be refused: {rejection}"));
+                refusals.push(format!("{name} would be rejected: {rejection}"));
             }
         }
         Ok(refusals)

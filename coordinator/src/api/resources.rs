@@ -539,7 +539,8 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
     let open = (is_open && view.teams().len() > 1).then(|| {
         let (name, team) = (&wanted.name, &wanted.team);
         format!(
-            "The VMs of fleet {name} work for all teams, and the operators of team {team} choose their image. To limit them: oast operator worker reserve {name} {team}"
+            "The VMs of fleet {name} run tasks for all teams, and the operators of team {team} \
+             choose their image. To limit them: oast operator worker reserve {name} {team}"
         )
     });
     let after = wanted
@@ -549,7 +550,8 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
     let missing = after.filter(|_| view.preceding_fleet(wanted).is_none());
     let missing = missing.map(|after| {
         format!(
-            "Fleet {} accepts no new version until its team has the fleet {}, which `after` names.",
+            "Fleet {} accepts no new version until its team has the fleet {}, which is listed in \
+             `after`.",
             wanted.name, after.fleet
         )
     });
@@ -604,7 +606,8 @@ fn source_notes(view: &Ledger, fleet: &resource::FleetSpec) -> Vec<String> {
             None => "the first repository that publishes".to_owned(),
         };
         return vec![format!(
-            "Fleet {name} accepts only commits of {accepted} image {image}. To choose, set `sources.repositories`."
+            "Fleet {name} accepts only commits of {accepted} image {image}. To change this, set \
+             `sources.repositories`."
         )];
     }
     let missing = sources.repositories.iter().filter(|repository| {
@@ -613,7 +616,8 @@ fn source_notes(view: &Ledger, fleet: &resource::FleetSpec) -> Vec<String> {
     });
     let notes = missing.map(|repository| {
         format!(
-            "Team {team} has no repository {repository}, which the `sources` of fleet {name} name."
+            "Team {team} has no repository {repository}, which is listed in the `sources` of \
+             fleet {name}."
         )
     });
     notes.collect()

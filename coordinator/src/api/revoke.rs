@@ -102,7 +102,7 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         (1, Some(layer)) => Ok(*layer),
         (0, _) => Err(status::not_found("layer", text)),
         (count, _) => {
-            let message = format!("{count} layers begin with {text}: give more characters");
+            let message = format!("{count} layers begin with {text}: enter more characters");
             Err(status::ambiguous(message))
         }
     }

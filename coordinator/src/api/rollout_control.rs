@@ -158,7 +158,7 @@ impl ApiService {
         let wrong = check(&plan, &preview, &seen);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
-            let message = format!("the plan breaks a rule: {}", wrong.join("; "));
+            let message = format!("the plan violates a rule: {}", wrong.join("; "));
             return Err(status::error(Code::Internal, "PLAN", message));
         }
         let id = PlanId::of(&view, fleet, &version);

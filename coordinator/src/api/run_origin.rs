@@ -84,7 +84,7 @@ fn of_commit(view: &Ledger, spec: &RepositorySpec, digits: &str) -> Result<RunOr
         return of_branch(view, spec, branch);
     }
     if !FULL_DIGITS.contains(&digits.len()) {
-        let message = format!("no watched branch is at commit {digits}, so give its full id");
+        let message = format!("no watched branch is at commit {digits}, so specify its full ID");
         return Err(status::invalid("branch", message));
     }
     let head = RefHead {

@@ -520,7 +520,7 @@ fn reasons(run: &v1::Run) -> String {
 /// The error for a ledger reply that does not match the command, which means that the request id
 /// was reused.
 pub(super) fn request_id_reused() -> Status {
-    let message = "this request id was already used for a different request: choose another";
+    let message = "this request ID was already used for a different request: choose another";
     status::error(Code::FailedPrecondition, "REQUEST_ID_REUSED", message)
 }
 
@@ -549,7 +549,7 @@ where
 /// The request id, if the caller sent one.
 pub(super) fn request_id(text: &str) -> Result<Option<String>, Status> {
     if text.len() > REQUEST_ID_MAX || text.chars().any(char::is_control) {
-        let message = format!("a request id can have at most {REQUEST_ID_MAX} plain characters");
+        let message = format!("a request ID can have at most {REQUEST_ID_MAX} plain characters");
         return Err(status::invalid("request_id", message));
     }
     Ok(Some(text.to_owned()).filter(|text| !text.is_empty()))

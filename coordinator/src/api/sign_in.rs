@@ -147,7 +147,7 @@ fn describe_groups(groups: &[String]) -> Option<String> {
     } else {
         ""
     };
-    (!groups.is_empty()).then(|| format!("nor one of the groups of the token: {shown}{more}"))
+    (!groups.is_empty()).then(|| format!("nor any of the token's groups: {shown}{more}"))
 }
 
 /// The farm's own identity, for calls made before the user has a token.

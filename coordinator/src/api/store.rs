@@ -231,7 +231,8 @@ fn refusal(fault: FolderFault) -> Status {
 
 fn unfit(member: u64, state: FolderState) -> Status {
     let message = format!(
-        "the store of member {member} is {}: give it access to the farm's store; its `/readyz` has the details",
+        "the store of member {member} is {}: give it access to the farm's store; see its \
+         `/readyz` for details",
         state.name()
     );
     status::error(Code::FailedPrecondition, "NOT_READY", message)

@@ -138,7 +138,8 @@ impl ApiService {
                     kind: "repository".to_owned(),
                     name,
                     problem: chain(&err).to_string(),
-                    fix: "restore its directory from a backup, or delete that and push again"
+                    fix: "restore its directory from a backup, or delete the directory and push \
+                         again"
                         .to_owned(),
                     ..StoreCheckFinding::default()
                 }),
@@ -198,7 +199,7 @@ fn fleet_findings(
             findings.push(StoreCheckFinding {
                 kind: "fleet".to_owned(),
                 name: name.to_string(),
-                problem: format!("it {verb} {version}, from which new instances may not start"),
+                problem: format!("it {verb} {version}, from which new instances may fail to start"),
                 fix: format!("repair {version}, or roll out another version"),
                 ..StoreCheckFinding::default()
             });

@@ -464,7 +464,7 @@ impl<'a> SubmissionQueue<'a> {
         let fresh = asked.tree.is_empty();
         let id = request_id(&asked.request_id)?;
         if id.is_none() {
-            let message = "each submission in a batch needs its own id";
+            let message = "each submission in a batch needs its own ID";
             return Err(status::invalid("request_id", message));
         }
         let submit = self

@@ -81,11 +81,11 @@ fn period(
     let last = optional_name::<UsageMonth>("month", &asked.month)?.unwrap_or(current);
     let oldest = current.earlier(MONTHS_KEPT - 1);
     if !(oldest..=current).contains(&last) {
-        let why = format!("the farm has usage from {oldest} to {current}");
+        let why = format!("the farm has usage data from {oldest} to {current}");
         return Err(status::invalid("month", why));
     }
     if asked.months > MONTHS_KEPT {
-        let why = format!("the farm keeps {MONTHS_KEPT} months");
+        let why = format!("the farm keeps usage data for {MONTHS_KEPT} months");
         return Err(status::invalid("months", why));
     }
     Ok((last.earlier(asked.months.saturating_sub(1)), last))

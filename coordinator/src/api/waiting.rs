@@ -52,7 +52,7 @@ impl ApiService {
                 return None;
             }
             let wait = match fleet.active {
-                Some(before) => format!("waits until {before} has ended"),
+                Some(before) => format!("waiting for {before} to end"),
                 None => view
                     .policy_wait(fleet, self.farm.clock().wall())?
                     .to_string(),

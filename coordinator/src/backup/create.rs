@@ -140,7 +140,7 @@ fn newly_lost_logs(
     let new = index.lost_logs.iter().filter(|name| !known.contains(*name));
     let entries = new.map(|name| BackupEntry::new(BackupArea::Store, name.clone(), 0));
     Ok(entries
-        .map(|log| log.gap("is missing in the farm"))
+        .map(|log| log.gap("is missing from the farm"))
         .collect())
 }
 
@@ -199,7 +199,7 @@ fn fetch(
         Ok(draft.write(piece)?)
     })?;
     if received != entry.size {
-        return Ok(Some("is missing in the farm"));
+        return Ok(Some("is missing from the farm"));
     }
     if object.is_some_and(|object| object.verify(&whole).is_err()) {
         return Ok(Some("is damaged in the farm"));

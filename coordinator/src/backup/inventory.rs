@@ -86,7 +86,7 @@ fn logs_and_records(
 
 fn gap(object: StoreObject, fault: ObjectFault) -> BackupGap {
     BackupEntry::new(BackupArea::Store, object.name(), 0).gap(match fault {
-        ObjectFault::Missing => "is missing in the farm",
+        ObjectFault::Missing => "is missing from the farm",
         ObjectFault::Damaged => "is damaged in the farm",
     })
 }

@@ -116,7 +116,9 @@ impl BackupRestore {
         };
         if account.is_some() && index.entries.iter().any(needs_folder) {
             return Err(Refused(
-                "the backup's hosted repositories or Azure cleanup records are in the form of a folder: restore it with `store_dir`, then run `oast operator store migrate`".to_owned(),
+                "the backup's hosted repositories or Azure cleanup records are stored as a \
+                 folder: restore it with `store_dir`, then run `oast operator store migrate`"
+                    .to_owned(),
             ));
         }
         let has_store_id = has_id(&*store, &index.store_id)?;
@@ -455,6 +457,6 @@ fn has_id(store: &dyn StoreBackend, wanted: &str) -> Result<bool, FarmBackupErro
 
 fn foreign(place: &str, id: &str) -> FarmBackupError {
     Refused(format!(
-        "{place} belongs to another farm, with the id {id}: restore into an empty location"
+        "{place} belongs to another farm, with the ID {id}: restore into an empty location"
     ))
 }

@@ -70,7 +70,8 @@ async fn refresh(service: BackupService) {
     until_ready(&service).await;
     loop {
         let read = service.last().await;
-        let failed = read.inspect_err(|status| debug!(%status, "The last backup is unknown."));
+        let failed =
+            read.inspect_err(|status| debug!(%status, "Failed to read the last backup's record."));
         let pause = failed.map_or(REFRESH_RETRY, |_| REFRESH);
         service.farm.clock().sleep(pause).await;
     }

@@ -421,7 +421,7 @@ fn a_lost_log_is_reported_once_and_leaves_the_backup_complete() {
         farm.state().index.lost_logs.push(lost.to_owned());
         let made = farm.back_up(dir.path());
         let named = Vec::from_iter(made.newly_lost_logs.iter().map(BackupGap::to_string));
-        assert_eq!(named, [format!("store/{lost} is missing in the farm")]);
+        assert_eq!(named, [format!("store/{lost} is missing from the farm")]);
         assert_eq!(made.summary.gaps, 0);
     }
     assert!(farm.back_up(dir.path()).newly_lost_logs.is_empty());

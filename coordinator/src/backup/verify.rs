@@ -95,7 +95,7 @@ impl OpenedBackup {
         let unseen: Vec<&BackupEntry> = unseen.into_values().collect();
         find_gaps(&unseen, |entry| {
             let Some((_, file)) = store.get(&entry.name)? else {
-                return Ok(Some(format!("is missing in {}", store.location())));
+                return Ok(Some(format!("is missing from {}", store.location())));
             };
             let is_damaged = entry.object().is_some_and(|one| one.verify(&file).is_err());
             Ok(is_damaged.then(|| format!("is damaged in {}", store.location())))

@@ -52,7 +52,7 @@ impl Validate for ExportConfig {
         problems.require(
             self.farm.as_deref() != Some(""),
             "export.farm",
-            "must not be empty; omit it for the farm's name",
+            "must not be empty; omit it to use the farm's name",
         );
         problems.require(
             (100..=300_000).contains(&self.flush_every.as_millis()),

@@ -91,7 +91,7 @@ impl PhaseBacklog {
         match saving.await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
-                warn!(%error, "Failed to save the phases that wait for their export; will retry.");
+                warn!(%error, "Failed to save the phases awaiting export; will retry.");
                 false
             }
             Err(_) => false,
@@ -103,7 +103,7 @@ fn load(file: &Path) -> PhaseQueue {
     let read = fs::read(file).and_then(|bytes| codec::decode(&bytes).map_err(io::Error::other));
     read.unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
-            warn!(file = %file.display(), %error, "Failed to read the phases that wait for their export; continuing without them.");
+            warn!(file = %file.display(), %error, "Failed to read the phases awaiting export; continuing without them.");
         }
         PhaseQueue::default()
     })

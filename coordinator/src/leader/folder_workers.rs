@@ -41,7 +41,7 @@ fn why_it_may_write(store_use: Option<StoreUse>) -> Option<&'static str> {
             Some("it still writes to the folder; if that hangs, restart the worker")
         }
         Some(StoreUse::Unspecified) => {
-            Some("its version does not say whether it uses the folder; upgrade or stop it")
+            Some("its version does not report whether it uses the folder; upgrade or stop it")
         }
         None => Some(
             "it holds a lease but is not connected; wait until it reconnects or the lease expires",

@@ -44,7 +44,8 @@ impl LeaderService {
         // Only the log has the cause, because it can describe another team's artifact.
         warn!(worker_id = %worker, lease_token = %token, problem, "Rejected a reserved worker's report.");
         let reason = format!(
-            "the reserved worker {worker} did not prove that it has what it reported: upgrade it, or see the leader's log"
+            "the reserved worker {worker} did not prove that it has the artifacts that it \
+             reported: upgrade it, or see the leader's log"
         );
         report.replace_outcome(AttemptOutcome::Errored { reason });
     }

@@ -129,7 +129,7 @@ impl LeaderService {
     ) -> Result<ShellEnd, Status> {
         let found = self.reconciler().term_state().watcher(&fleet);
         let (session, worker) = found.ok_or_else(|| {
-            let message = format!("no worker watches fleet `{fleet}`");
+            let message = format!("no worker is watching fleet `{fleet}`");
             status::error(Code::Unavailable, "NO_WORKER", message)
         })?;
         let request = wire::OpenShell {
@@ -171,7 +171,7 @@ impl LeaderService {
             message: Some(FromMessage::Id(id)),
         }))) = first
         else {
-            return Err(Status::invalid_argument("a shell must begin with its id"));
+            return Err(Status::invalid_argument("a shell must begin with its ID"));
         };
         let waiting = self.shells.waiting().by_id.remove(&id);
         let (worker, waits) =

@@ -211,14 +211,15 @@ impl TermState {
         let placement = view.team_placement(&fleet.spec.team);
         match missing.min_by_key(|missing| missing.iter().count()) {
             None if !placement.is_anywhere() => Some(format!(
-                "its team's placement requires {placement}, and no worker that reaches its provider matches"
+                "its team's placement requires {placement}, and no worker with access to its \
+                 provider matches"
             )),
             Some(missing) if !missing.is_empty() => Some(format!(
-                "no worker that reaches its provider supports {missing}: upgrade one"
+                "no worker with access to its provider supports {missing}: upgrade one"
             )),
             _ => fleet
                 .active
-                .map(|_| "no worker reaches its provider".to_owned()),
+                .map(|_| "no worker can reach its provider".to_owned()),
         }
     }
 

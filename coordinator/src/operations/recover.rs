@@ -114,7 +114,8 @@ pub enum RecoverError {
     },
     /// The farm was never initialised, so there is nothing to recover.
     #[error(
-        "recover member {member}: its farm was never initialised; restart it with an empty data directory"
+        "recover member {member}: its farm was never initialized; restart it with an empty data \
+         directory"
     )]
     Empty {
         /// The member's id.

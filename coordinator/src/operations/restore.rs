@@ -98,7 +98,7 @@ pub enum RestoreError {
         problem: &'static str,
     },
     /// The cluster id belongs to another farm or an older epoch.
-    #[error("restore into cluster {cluster}: {problem}; use the id that the first restore printed")]
+    #[error("restore into cluster {cluster}: {problem}; use the ID that the first restore printed")]
     Cluster {
         /// The id.
         cluster: String,
@@ -176,7 +176,7 @@ pub(crate) fn restore_with(
 
 fn check_members(plan: &RestorePlan) -> Result<(), RestoreError> {
     let problem = if plan.member == 0 || plan.members.contains(&0) {
-        "member ids begin at 1"
+        "member IDs begin at 1"
     } else if !plan.members.contains(&plan.member) {
         "it is not in the list of members"
     } else if plan.addresses.values().collect::<BTreeSet<_>>().len() < plan.addresses.len() {

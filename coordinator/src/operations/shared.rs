@@ -70,7 +70,8 @@ impl StoreMarkers {
             Ok(missing) => {
                 let missing: Vec<String> = missing.iter().map(u64::to_string).collect();
                 Some(format!(
-                    "member {} does not use the folder {folder} of member {}: `store_dir` has to be one folder that all members see, such as an NFS share",
+                    "member {} does not use the folder {folder} of member {}: `store_dir` must be \
+                     a single folder that all members share, such as an NFS share",
                     missing.join(", "),
                     self.member
                 ))

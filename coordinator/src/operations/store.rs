@@ -184,7 +184,8 @@ impl WatchedFolder {
             .filter(|_| self.gate.kind() == FolderKind::Artifacts)
         {
             Some(since) if now.saturating_sub(since) >= UNSHARED => {
-                let advice = "other members do not write to it; `store_dir` must be one folder that all members see, such as an NFS share";
+                let advice = "other members do not write to it; `store_dir` must be a single \
+                     folder that all members share, such as an NFS share";
                 FolderFault::new(FolderState::Unshared, path, advice).into()
             }
             _ => finding.report,
@@ -333,7 +334,7 @@ impl StoreMonitor {
             .tasks
             .thread("check-store", TaskPolicy::BACKGROUND, checking);
         if let Err(error) = started {
-            warn!(%error, "A shared folder was not checked; will try again.");
+            warn!(%error, "A shared folder was not checked; will retry.");
         }
         finding
     }

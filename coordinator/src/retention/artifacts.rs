@@ -107,7 +107,7 @@ impl ArtifactCollector {
                 ),
                 Err(error) => warn!(
                     error = %chain(&error),
-                    "Artifacts were not collected; will try again."
+                    "Artifacts were not collected; will retry."
                 ),
             }
         }

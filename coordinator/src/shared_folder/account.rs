@@ -113,7 +113,7 @@ pub(crate) fn claim_account(
     let found = StoreLabel::owned(&new_id(), cluster).write_first(backend);
     let found = found.map_err(|err| FolderFault::of_backend(backend, &err))?;
     let found = found.ok_or_else(|| {
-        let advice = format!("its blob `{ID_OBJECT}` holds no id; delete that blob");
+        let advice = format!("its blob `{ID_OBJECT}` contains no ID; delete that blob");
         FolderFault::of_account(FolderState::Failing, &backend.location(), &advice)
     })?;
     if found.owner.is_none() {
@@ -160,12 +160,12 @@ fn require_id(backend: &dyn StoreBackend, recorded: &str) -> Result<StoreLabel, 
         Some(found) if found.id == recorded => return Ok(found),
         Some(found) => (
             FolderState::Foreign,
-            format!("its id is {}, but the farm's is {recorded}", found.id),
+            format!("its ID is {}, but the farm's is {recorded}", found.id),
         ),
         None => (FolderState::Empty, format!("it has no blob `{ID_OBJECT}`")),
     };
     let advice = format!(
-        "{cause}; restore the container, or run `oast operator store accept` if that is lost"
+        "{cause}; restore the container, or run `oast operator store accept` if it is lost"
     );
     Err(FolderFault::of_account(state, &backend.location(), &advice))
 }

@@ -46,7 +46,7 @@ pub(super) fn require_own(
     cluster: &str,
 ) -> Result<(), MigrationError> {
     let cause = match StoreLabel::read(account)? {
-        None => "has no id".to_owned(),
+        None => "has no ID".to_owned(),
         Some(found) if found.id != id => format!("is another farm's store, {}", found.id),
         Some(found) => match found.owner {
             Some(owner) if owner == cluster => return Ok(()),

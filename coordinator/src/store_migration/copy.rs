@@ -130,7 +130,7 @@ impl StoreCopier {
                 Ok(Some(_)) if self.is_verified(name)? => return Ok(true),
                 Ok(Some(_)) => {}
                 Err(error @ StoreError::Corrupt { .. }) => {
-                    warn!(%error, "A damaged object is not migrated.");
+                    warn!(%error, "Skipped a damaged object in the migration.");
                     return Ok(false);
                 }
                 Err(err) => return Err(err.into()),

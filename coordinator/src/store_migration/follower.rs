@@ -61,7 +61,7 @@ impl MigrationFollower {
                 while let Some(migration) = &migration
                     && let Err(error) = self.follow(migration).await
                 {
-                    warn!(error = %chain(&error), "The store's migration was not followed; will try again.");
+                    warn!(error = %chain(&error), "Failed to follow the store's migration; will retry.");
                     farm.clock().sleep(RETRY).await;
                 }
                 std::future::pending::<()>().await;
@@ -86,7 +86,7 @@ impl MigrationFollower {
             && let Err(error) = self.check(migration).await
         {
             let problem = format!("member {member}: {}", chain(&error));
-            warn!(problem, "The store cannot migrate.");
+            warn!(problem, "The store cannot be migrated.");
             let migration = migration.id;
             return self
                 .propose(PlacementChange::Fail { migration, problem })

@@ -102,7 +102,8 @@ impl PageAction {
         match self {
             PageAction::CancelRun => "Stops the run. Finished steps are kept for the next one.",
             PageAction::PermitRun => {
-                "Runs this commit from a fork on the farm's workers, without secrets. Read its changes first."
+                "Runs this commit from a fork on the farm's workers, without secrets. Review its \
+                 changes first."
             }
             PageAction::RetryRun => {
                 "Starts a new run of the same source. Finished steps are not repeated."

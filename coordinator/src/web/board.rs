@@ -41,7 +41,7 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>) -> Markup {
     html! {
         h2 { "Services" }
         @if services.is_empty() {
-            p.empty { "There is no fleet yet. Create one with " code { "oast apply -f fleet.yaml" } "." }
+            p.empty { "There are no fleets yet. Create one with " code { "oast apply -f fleet.yaml" } "." }
         }
         ul.board { @for service in services {
             li {

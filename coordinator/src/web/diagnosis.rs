@@ -154,7 +154,7 @@ fn usage(usage: &v1::FleetUsage) -> Markup {
                 } "\n" } }
             }
             @if usage.instances.len() > ROWS {
-                p.quiet { (ROWS) " of " (usage.instances.len()) " instances. " code { "oast fleet top " (usage.fleet) } " lists all." }
+                p.quiet { (ROWS) " of " (usage.instances.len()) " instances. " code { "oast fleet top " (usage.fleet) } " lists them all." }
             }
         }
     }

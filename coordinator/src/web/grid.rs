@@ -67,7 +67,7 @@ pub(super) fn compact(fleet: &v1::Fleet) -> Markup {
 
 fn unobserved(fleet: &v1::Fleet) -> String {
     let instances = words::count(fleet.total as usize, "instance");
-    format!("{instances}, not observed at the moment")
+    format!("{instances}, not currently observed")
 }
 
 fn square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
@@ -179,7 +179,10 @@ mod tests {
             ..v1::Fleet::default()
         };
         for text in [full(&fleet), compact(&fleet)].map(Markup::into_string) {
-            assert!(text.contains("6 instances, not observed"), "{text}");
+            assert!(
+                text.contains("6 instances, not currently observed"),
+                "{text}"
+            );
         }
     }
 }

@@ -64,7 +64,7 @@ pub(super) async fn load(
         Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No lines yet." } },
         Ok(Ok(lines)) => diagnosis::lines(&lines),
         Ok(Err(status)) => html! { p.empty { (words::message(status.message())) } },
-        Err(_) => html! { p.empty { "Its daemon does not respond." } },
+        Err(_) => html! { p.empty { "Its daemon is not responding." } },
     };
     let log = html! {
         div.title {
@@ -197,9 +197,9 @@ fn about(
                     }
                 }
             }
-        } @else { p.empty { "This instance is not observed at the moment." } }
+        } @else { p.empty { "This instance is not currently observed." } }
         @if let Some(usage) = usage.filter(|usage| !usage.unreachable.is_empty()) {
-            p.note { "Its daemon is unreachable, so the figures are the last known: " (usage.unreachable) }
+            p.note { "Its daemon is unreachable, so these are the last known figures: " (usage.unreachable) }
         }
     }
 }

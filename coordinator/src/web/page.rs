@@ -184,7 +184,7 @@ pub(super) fn frame(
                         dt { kbd { "/" } } dd { "search" }
                         dt { kbd { "n" } " " kbd { "N" } } dd { "next, previous match in a log" }
                         dt { kbd { "f" } } dd { "follow a log" }
-                        dt { kbd { "?" } } dd { "these keys" }
+                        dt { kbd { "?" } } dd { "show this help" }
                     }
                     form method="dialog" { button { "Close" } }
                 }

@@ -64,7 +64,7 @@ fn pipeline_tables(pipelines: &[v1::Pipeline]) -> Markup {
     html! {
         div.title { h1 { "Pipelines" } a.count href="/delivery" { "Delivery metrics" } }
         @if pipelines.is_empty() {
-            p.empty { "No pipeline has a result yet. " code { "oast init" } " writes the first file." }
+            p.empty { "No pipeline has a result yet. " code { "oast init" } " creates your first pipeline file." }
         }
         @for team in pipelines.chunk_by(|one, other| one.team == other.team) {
             table.rows {

@@ -269,7 +269,7 @@ fn wait(waiting: &v1::Waiting) -> Markup {
 fn batches(rollout: &v1::Rollout) -> Markup {
     html! {
         h2 { "Batches" }
-        @if rollout.batches.is_empty() { p.empty { "None has started." } }
+        @if rollout.batches.is_empty() { p.empty { "None have started." } }
         ol.batches { @for (place, batch) in rollout.batches.iter().enumerate() {
             li.(words::mark(&batch.phase).1) { (self::batch(place + 1, batch, rollout.batch_revision(batch), &rollout.gates)) }
         } }

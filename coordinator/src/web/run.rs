@@ -121,8 +121,8 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
                 task.steps.len() - 1,
                 task.steps[place].title
             ),
-            (None, "waiting") if task.waiting.is_empty() => format!("{} waits", task.kind),
-            (None, "waiting") => format!("{} waits: {}", task.kind, task.waiting),
+            (None, "waiting") if task.waiting.is_empty() => format!("{} is waiting", task.kind),
+            (None, "waiting") => format!("{} is waiting: {}", task.kind, task.waiting),
             (None, _) if task.name.is_empty() => format!("{} is running", task.kind),
             (None, _) => format!("{} {} is running", task.kind, task.name),
         });
@@ -251,7 +251,7 @@ mod tests {
         let run = run(vec![task("source", "succeeded"), bake, waits]);
         assert_eq!(
             current_activity(&run),
-            "step 1 of 1: site · publish waits: no worker is connected"
+            "step 1 of 1: site · publish is waiting: no worker is connected"
         );
     }
 

@@ -22,7 +22,7 @@ const DOCUMENTS: [(&str, &str, &str); 4] = [
     ("cyclonedx.json", "cyclonedx", "SBOM, CycloneDX"),
     ("spdx.json", "spdx", "SBOM, SPDX"),
     ("provenance.json", "provenance", "provenance, SLSA, signed"),
-    ("key.pem", "key", "public key of the farm"),
+    ("key.pem", "key", "the farm's public key"),
 ];
 
 async fn get(
@@ -176,7 +176,7 @@ fn difference(
     other: Option<&v1::ImageVersion>,
 ) -> Markup {
     let Some(other) = other else {
-        return html! { h2 { "What changed" } p.empty { "There is no version before this one." } };
+        return html! { h2 { "What changed" } p.empty { "There is no earlier version." } };
     };
     let changed = changed(&other.packages, &version.packages);
     let shared = version.layers.iter().zip(&other.layers);

@@ -109,7 +109,8 @@ pub(super) async fn admit(
     }
 }
 
-const WRONG_PORT: &str = "this is the API port; members and workers use the internal port: `tls.listen` in the configuration of the member, 7444 unless it was changed";
+const WRONG_PORT: &str = "this is the API port; members and workers use the internal port: \
+     `tls.listen` in the member's configuration, 7444 by default";
 
 /// Handles unknown URLs, with a page for browsers and plain text for programs.
 pub(super) async fn unknown(State(api): State<ApiService>, request: Request) -> Response {

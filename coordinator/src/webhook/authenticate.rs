@@ -186,7 +186,7 @@ fn check_github_headers(headers: &HeaderMap) -> Result<(), WebhookReply> {
     match text("x-hub-signature-256") {
         Ok(_) => Ok(()),
         Err(_) => Err(refuse(
-            "the header x-hub-signature-256 is missing: give the webhook the secret",
+            "the header x-hub-signature-256 is missing: set the webhook's secret on the Git host",
         )),
     }
 }
@@ -204,6 +204,7 @@ async fn discard(body: Body) -> Option<()> {
 /// logged.
 fn refuse(why: &str) -> WebhookReply {
     tracing::info!(why, "A webhook was rejected.");
-    let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; the member's log has the details";
+    let why = "no repository of this name has a `webhookSecret` that authenticates the delivery; \
+         see the member's log for details";
     webhook_reply(StatusCode::UNAUTHORIZED, why)
 }

@@ -37,7 +37,9 @@ impl WebhookState {
         let view = farm.view();
         if follows(&view, name, push) == DeliveryOrder::Unsure {
             let why = format!(
-                "this member cannot reach the remote ({why}), and the delivery does not follow the last commit that the farm knows of {}: redeliver the earlier ones first, or redeliver this one when the remote is reachable",
+                "this member cannot reach the remote ({why}), and the delivery does not follow \
+                 the last recorded commit of {}: redeliver the earlier ones first, or redeliver \
+                 this one when the remote is reachable",
                 push.branch
             );
             return Err(webhook_reply(StatusCode::SERVICE_UNAVAILABLE, why));

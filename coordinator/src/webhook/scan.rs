@@ -135,7 +135,7 @@ impl WebhookState {
             }
             let why = redact(&chain(&error).to_string()).into_owned();
             tracing::warn!(repository = %name, error = why, "Failed to query a webhook's remote.");
-            let why = format!("this member cannot reach the remote ({why}): deliver it again");
+            let why = format!("this member cannot reach the remote ({why}): redeliver it");
             // GitHub does not retry, and follows these events with a push event.
             return match is_github && push.is_none() {
                 true => Ok(started_nothing(why)),

@@ -302,7 +302,7 @@ async fn without_the_remote_a_delivery_counts_only_if_it_follows_the_last_commit
         assert_eq!(answered, code, "{before} to {after}: {said}");
         assert_eq!(baked(&member).await, all, "{before} to {after}");
         assert!(
-            code == 202 || said.contains("last commit that the farm knows"),
+            code == 202 || said.contains("last recorded commit"),
             "{said}"
         );
     }

@@ -27,7 +27,7 @@ pub struct BlobManifest {
 /// An error from decoding or building a manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    #[error("the record does not start like a manifest")]
+    #[error("the record does not have a manifest header")]
     Magic,
     #[error("the record has chunks of {0} bytes, but this version reads {CHUNK_BYTES}")]
     ChunkSize(u32),

@@ -23,7 +23,7 @@ impl ArtifactStore {
         if let Some(upstream) = self.upstream() {
             let noted = upstream.note(subject, act);
             return noted.map_err(|err| StoreError::Upstream {
-                action: "keep notes of",
+                action: "store notes for",
                 object: subject.to_owned(),
                 err,
             });
@@ -62,7 +62,10 @@ impl ArtifactStore {
 }
 
 fn invalid_name_error(name: &str) -> StoreError {
-    let err = io::Error::new(io::ErrorKind::InvalidInput, "no notes can have this name");
+    let err = io::Error::new(
+        io::ErrorKind::InvalidInput,
+        "this is not a valid name for notes",
+    );
     StoreError::io("name", name, err)
 }
 

@@ -53,7 +53,8 @@ pub struct ChecksumName(String);
 /// A file name cannot be listed in a checksum file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a file name in a checksum has 1 to {NAME_MAX} bytes, is not `-`, and has no slash, backslash or control character"
+    "a file name in a checksum must have 1 to {NAME_MAX} bytes, must not be `-`, and must not \
+     contain a slash, backslash or control character"
 )]
 pub struct ChecksumNameError;
 

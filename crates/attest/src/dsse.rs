@@ -35,7 +35,7 @@ pub enum EnvelopeError {
     #[error("it is not a signed envelope (DSSE): {0}")]
     Form(String),
     /// The payload has an unexpected type.
-    #[error("the envelope holds `{0}`, not {IN_TOTO}")]
+    #[error("the envelope contains `{0}`, not {IN_TOTO}")]
     Type(String),
     /// No signature is from a known key.
     #[error(

@@ -41,7 +41,8 @@ pub enum VerifyError {
     NoSubject(&'static str),
     /// A subject's digest differs from the signed one.
     #[error(
-        "{name} is not what was signed: its {algorithm} is {found}, but the statement says {signed}"
+        "{name} is not what was signed: its {algorithm} is {found}, but the signed value is \
+         {signed}"
     )]
     Differs {
         /// The subject's name.

@@ -301,7 +301,8 @@ fn object_info(facts: BlobFacts) -> ObjectInfo {
 fn backend_error(action: &'static str, place: String, problem: &AzureError) -> BackendError {
     // An emulator answers so if the URL names no container.
     if problem.status == Some(400) && problem.has_code(ours::NO_CODE) {
-        let cause = "the server rejects the request (400) without a reason; check that the URL ends with the container, for an emulator as in http://127.0.0.1:PORT/ACCOUNT/CONTAINER";
+        let cause = "the server rejected the request (400) without a reason; check that the URL \
+             ends with the container, for an emulator as in http://127.0.0.1:PORT/ACCOUNT/CONTAINER";
         return BackendError::new(BackendErrorKind::Other, action, place, cause);
     }
     let (kind, fix) = match RequestOutcome::of(problem) {
@@ -310,7 +311,7 @@ fn backend_error(action: &'static str, place: String, problem: &AzureError) -> B
         RequestOutcome::Full => (BackendErrorKind::Full, ""),
         RequestOutcome::Throttled => (
             BackendErrorKind::Unreachable,
-            "; find what else uses the account, or have its request limit raised",
+            "; check what else uses the account, or have its request limit raised",
         ),
         RequestOutcome::Unreachable => (
             BackendErrorKind::Unreachable,

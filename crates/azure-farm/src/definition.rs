@@ -65,8 +65,8 @@ fn security_type(disk: &ImageTraits) -> &'static str {
 pub(crate) fn upload_problem(disk: &ImageTraits) -> Option<&'static str> {
     let is_arm = disk.architecture.as_deref() == Some(architecture(Arch::Arm64));
     (is_arm && disk.offers_trusted_launch()).then_some(
-        "a local bake reaches Trusted Launch VMs through a managed image, which does not support \
-         arm64: remove `bake.azure.securityType`, or use `engine: azure-vm`",
+        "a local bake for Trusted Launch needs a managed image, which does not support arm64: \
+         remove `bake.azure.securityType`, or use `engine: azure-vm`",
     )
 }
 

@@ -151,7 +151,7 @@ impl DoctorRun {
                     ErrorClass::Denied => {
                         "assign the worker role from deploy/azure to the identity on the resource group"
                     }
-                    _ => "see what Azure says",
+                    _ => "check Azure's error message",
                 };
                 self.add_finding(
                     name,

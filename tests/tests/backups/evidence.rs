@@ -140,7 +140,7 @@ impl Evidence {
         ensure!(made.code == 0 && has_repositories, "{made:?}");
         let verify = || backup(&cli, "verify", dir, &["--config", &config(farm, 1)]);
         let verified = verify()?;
-        let is_truthful = verified.said().contains("bytes were not read");
+        let is_truthful = verified.said().contains("contents were not read");
         ensure!(verified.code == 0 && is_truthful, "{verified:?}");
 
         // The member has just stored this chunk, and remembers it.
@@ -165,12 +165,12 @@ impl Evidence {
         let log = names
             .find(|name| name.starts_with(&prefix))
             .context("a log")?;
-        ensure!(!self.log.contains("is missing in the farm's store"));
+        ensure!(!self.log.contains("is missing from the farm's store"));
         account.remove(CONTAINER, &log);
         create()?.failed(1, &[&log, "counts as complete"])?;
         ensure!(create()?.code == 0);
         let shown = cli.good(&["logs", &self.run])?;
-        let notices = shown.matches("is missing in the farm's store").count();
+        let notices = shown.matches("is missing from the farm's store").count();
         ensure!(notices == 1, "{shown}");
         Ok(())
     }

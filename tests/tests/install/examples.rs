@@ -113,7 +113,7 @@ fn start(hosts: &Hosts, text: &str) -> Result<()> {
         (
             "coordinator",
             "/etc/oast/member/coordinator.toml",
-            "The member is running|Requesting a member id",
+            "The member is running|Requesting a member ID",
         )
     } else {
         ("worker", "/etc/oast/worker.toml", "The worker is running")

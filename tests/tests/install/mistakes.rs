@@ -54,7 +54,7 @@ pub(super) fn each_has_a_message(hosts: &Hosts) -> Result<()> {
     hosts.on("w1", other_farm)?;
     fails(
         "oast doctor --config /tmp/other.toml",
-        &["belong to one farm"],
+        &["belong to the same farm"],
     )?;
 
     fails(

@@ -107,7 +107,7 @@ impl DirectoryWalk {
             self.entries += 1;
             if self.entries > ENTRIES_MAX {
                 let message = format!("the directory has more than {ENTRIES_MAX} entries");
-                let hint = "name the directory that holds only the resource files";
+                let hint = "specify a directory that contains only resource files";
                 return Err(CliError::failed(message).hint(hint).into());
             }
         }

@@ -50,7 +50,8 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
             }
             if is_in_directory && is_foreign(&file, &text) {
                 note(format!(
-                    "error: {file} has neither `apiVersion` nor `kind`: keep the resources in a subdirectory of their own, and apply that"
+                    "error: {file} has neither `apiVersion` nor `kind`: keep the resources in a \
+                     subdirectory of their own, and apply that directory"
                 ));
                 is_valid = false;
                 continue;
@@ -121,7 +122,8 @@ fn check_unread(paths: &[PathBuf], is_pruning: bool) -> Result<(), CliError> {
     let named = name_some(paths);
     let hint = "resource files end in .yaml, .yml or .json and are not hidden; rename these, or move them out of the directory";
     if is_pruning {
-        let message = format!("--prune could delete resources that are not read from {named}");
+        let message =
+            format!("--prune could delete resources, because nothing is read from {named}");
         return Err(CliError::failed(message).hint(hint));
     }
     note(format!("warning: nothing is read from {named}: {hint}"));

@@ -43,7 +43,7 @@ pub(super) async fn of_farm(client: &FarmClient) -> Option<PreflightFinding> {
         }
         false => {
             let found = format!("no connected worker can boot images, so {STAND_INS}");
-            let fix = "upgrade a worker and give it control groups; its log says what it lacks";
+            let fix = "upgrade a worker and give it control groups; its log shows what is missing";
             finding(NAME, PreflightOutcome::Limited, found, Some(fix))
         }
     })

@@ -58,8 +58,8 @@ pub(super) async fn check(members: &[String], tls_dir: Option<&Path>) -> Vec<Pre
             Err(err) => {
                 match oast_tls::reason(err.as_ref()).filter(|why| why.problem.is_distrust()) {
                     Some(why) => {
-                        let fix =
-                            "check that the address and the files in `tls.dir` belong to one farm";
+                        let fix = "check that the address and the files in `tls.dir` belong to \
+                             the same farm";
                         findings.push(failed(&why.problem.to_string(), fix));
                     }
                     None => {

@@ -140,7 +140,7 @@ fn backup(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
     let mut findings = vec![match dir.parent().filter(|parent| !parent.exists()) {
         Some(parent) => failed(
             format!(
-                "{shown} cannot be made, because {} is missing",
+                "{shown} cannot be created, because {} is missing",
                 parent.display()
             ),
             "mount the volume for backups, or correct `backup.dir`",
@@ -183,7 +183,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
     let shown = path.display();
     match space.map(|space| space.f_bavail.saturating_mul(space.f_frsize)) {
         Ok(free) if free > reserve => {
-            let found = format!("{user} can write {shown}, {} MiB free", free >> 20);
+            let found = format!("{user} can write to {shown}, {} MiB free", free >> 20);
             finding(name, PreflightOutcome::Passed, found, None)
         }
         Ok(free) => {
@@ -203,7 +203,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
             finding(
                 name,
                 PreflightOutcome::Failed,
-                format!("{user} cannot write {shown}: {err}"),
+                format!("{user} cannot write to {shown}: {err}"),
                 Some(fix),
             )
         }
@@ -328,7 +328,7 @@ fn certificate(dir: &Path) -> PreflightFinding {
         None => finding(
             name,
             PreflightOutcome::Failed,
-            format!("{} has none", path.display()),
+            format!("{} contains no certificate", path.display()),
             Some("issue a new certificate, or join again"),
         ),
     }

@@ -43,10 +43,10 @@ pub struct AdoptArgs {
     /// TEAM/FLEET/SET if `oast apply` calls the fleet TEAM/FLEET
     #[arg(long, value_name = "FLEET/SET")]
     set: Option<String>,
-    /// The ID of the fleet's team, if it has the name of a deleted team
+    /// The ID of the fleet's team, if the team reuses the name of a deleted one
     #[arg(long, value_name = "ID")]
     team_id: Option<u64>,
-    /// The fleet's first team, if that was renamed or the fleet was moved
+    /// The fleet's original team, if it was renamed or the fleet was moved
     #[arg(long, value_name = "TEAM", conflicts_with = "team_id")]
     owner: Option<String>,
 }

@@ -75,7 +75,7 @@ pub async fn run(
     args: &RunCommandArgs,
 ) -> anyhow::Result<ProcessExit> {
     if args.command.is_some() && !args.argv.is_empty() {
-        let hint = "omit its name, and write the whole program after `--`";
+        let hint = "omit its name, and put the program and its arguments after `--`";
         let error = CliError::usage("a command of `app.commands` takes no arguments");
         return Err(error.hint(hint).into());
     }

@@ -12,7 +12,7 @@ use crate::output::{OutputArgs, note, span, table};
 pub struct DeliveryArgs {
     /// Fleet name [default: all fleets]
     fleet: Option<String>,
-    /// Length of the period, which ends now
+    /// Length of the period to report, ending now
     #[arg(long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=365))]
     days: u32,
 }

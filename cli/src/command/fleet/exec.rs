@@ -35,7 +35,7 @@ pub struct ExecArgs {
     /// Run as root instead of the application's user
     #[arg(long)]
     root: bool,
-    /// Run in this service's container [default: that of web, or of the first service]
+    /// Run in this service's container [default: web, or else the first service]
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
     /// Run outside any container

@@ -37,7 +37,7 @@ pub struct FleetLogsArgs {
     /// Only instances of this version (web:3) or release (web:3+2)
     #[arg(long, value_name = "RELEASE")]
     release: Option<String>,
-    /// Only lines since: 2h (ago) or 2026-11-23T06:00:00Z
+    /// Only lines since this time, such as 2h (ago) or 2026-11-23T06:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<u64>,
     /// Only lines until this time

@@ -22,7 +22,7 @@ pub struct TopArgs {
     /// Refresh the output until Ctrl-C
     #[arg(short, long)]
     watch: bool,
-    /// Order the instances by this figure, highest first [default: by name]
+    /// Sort the instances by this metric, highest first [default: by name]
     #[arg(long, value_name = "FIGURE")]
     sort: Option<SortFigure>,
 }

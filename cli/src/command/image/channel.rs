@@ -336,7 +336,7 @@ pub async fn delete(args: &DeleteImageArgs) -> anyhow::Result<ProcessExit> {
             }
         }
         _ if args.keep_copies => note("Its gallery copies stay; Oast does not track them."),
-        _ => note("Any gallery copies stay: Oast deletes them from cluster version 4 on."),
+        _ => note("Any gallery copies stay: Oast deletes them from cluster version 4 onward."),
     }
     note(
         "Its files stay in the store until they are collected; see `oast operator store collect`.",

@@ -93,7 +93,8 @@ impl ChecksumArgs {
             }
             None => {
                 let message = format!(
-                    "the farm signs only what it sends, and {} is produced on this machine",
+                    "the farm signs only the files that it sends, and {} is produced on this \
+                     machine",
                     format.word()
                 );
                 let hint = "export raw or vhd, or sign with your own key: --checksum-key FILE";

@@ -124,7 +124,7 @@ fn side(subject: &ImageArgument, sizes: ImageSizes) -> DiffSide {
 fn compare_records(from: &ImageArgument, to: &ImageArgument) -> anyhow::Result<DiffOutput> {
     let (ImageArgument::Version(old), ImageArgument::Version(new)) = (from, to) else {
         return Err(CliError::usage(
-            "--packages compares what the farm has recorded, and the farm has no record of a file",
+            "--packages compares the farm's recorded package lists, and a local file has none",
         )
         .hint("omit --packages to compare the contents")
         .into());

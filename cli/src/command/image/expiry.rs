@@ -21,7 +21,7 @@ const REMOVAL_POLL: Duration = Duration::from_millis(500);
 /// Arguments of `oast image expiry`.
 #[derive(Debug, clap::Args)]
 pub struct ExpiryArgs {
-    /// Without an image, only the unfinished deletions in the gallery are listed
+    /// Image name [default: list only unfinished gallery deletions]
     #[arg(value_name = "IMAGE")]
     image: Option<String>,
     /// Preview `publish.keep: N`; nothing is deleted
@@ -62,7 +62,7 @@ fn render(expiry: &v1::Expiry, preview: Option<u32>) -> String {
             (Some(keep), _) => writeln!(text, "With `publish.keep: {keep}`, for {image}:"),
             (None, 0) => writeln!(
                 text,
-                "{image} keeps all versions: `publish.keep` limits them."
+                "{image} keeps all versions. Set `publish.keep` to limit them."
             ),
             (None, keep) => writeln!(
                 text,

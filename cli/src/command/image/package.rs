@@ -21,7 +21,7 @@ pub struct InstancesArgs {
         required_unless_present = "package"
     )]
     version: Option<String>,
-    /// List where a package runs, such as lodash, log4j-core@2.14.* or pypi:django
+    /// List where this package is deployed, such as lodash, log4j-core@2.14.* or pypi:django
     #[arg(long, value_name = "[TYPE:]NAME[@VERSION]", value_parser = package_argument)]
     package: Option<String>,
     #[command(flatten)]
@@ -102,12 +102,14 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         false => table(heading, rows),
     };
     if found.truncated {
-        text.push_str("Further matches are omitted; search for a longer name or a version.\n");
+        text.push_str(
+            "More matches are not shown; search for a longer name or a specific version.\n",
+        );
     }
     for (label, names) in [
         ("Not currently observed", &found.unseen),
         (
-            "No list of application packages; bake again",
+            "Application packages not recorded (bake again)",
             &found.unlisted,
         ),
     ] {

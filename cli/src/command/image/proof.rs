@@ -225,7 +225,10 @@ async fn verify_from_farm(
         },
     )?;
     if no_disk && let Some(line) = claims.proved.iter_mut().find(|line| line.ends_with(&disk)) {
-        *line = format!("the farm lists the signed digest; the disk was not read: blake3 {disk}");
+        *line = format!(
+            "the farm's recorded digest matches the signed one; the disk was not read: blake3 \
+             {disk}"
+        );
     }
     Ok(claims)
 }

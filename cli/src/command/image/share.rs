@@ -22,7 +22,7 @@ pub struct ShareImageArgs {
         required_unless_present = "all"
     )]
     with: Vec<String>,
-    /// Share with every team, including later ones
+    /// Share with all teams, including future ones
     #[arg(long)]
     all: bool,
     #[command(flatten)]
@@ -75,7 +75,7 @@ pub async fn share(args: &ShareImageArgs) -> anyhow::Result<ProcessExit> {
     };
     let image = change(&args.connect, args.output, request).await?;
     note(format!(
-        "Other teams write `from: {{ image: {}, channel: CHANNEL }}`.",
+        "Other teams can use it with `from: {{ image: {}, channel: CHANNEL }}`.",
         plain(&image)
     ));
     Ok(ProcessExit::Ok)

@@ -73,7 +73,7 @@ impl BrowserLogin {
                 "the provider must accept the redirect URI {}; the alternative is `oast login --device-code`",
                 plain(&self.begun.redirect_uri)
             );
-            let error = CliError::new(ProcessExit::Denied, "the browser did not return in time");
+            let error = CliError::new(ProcessExit::Denied, "the sign-in was not completed in time");
             return Err(error.hint(hint).into());
         };
         let (answer, browser) = arrived.context("cannot wait for the browser")?;

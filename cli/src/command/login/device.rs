@@ -36,7 +36,7 @@ pub(super) async fn finish(
     if !begun.whole_page.is_empty() {
         note(format!("or open {}", plain(&begun.whole_page)));
     }
-    note("If the provider blocks codes, use `oast login --browser`.");
+    note("If the provider blocks device codes, use `oast login --browser`.");
     let clock = SystemClock::shared();
     let end = clock.monotonic() + Duration::from_millis(begun.expires_in_ms);
     let mut interval = Duration::from_millis(begun.interval_ms.max(100));

@@ -41,7 +41,7 @@ pub enum BackupCommand {
         /// Backup directory
         dir: PathBuf,
     },
-    /// Read a whole backup, and name what is missing or damaged (offline)
+    /// Read a whole backup, and report what is missing or damaged (offline)
     Verify(BackupVerifyArgs),
     /// Restore missing and damaged objects to a running farm's store
     ///
@@ -79,7 +79,8 @@ pub struct BackupVerifyArgs {
     /// Check that this `secrets_key_file` or `peer_token_file` holds the backup's encryption key
     #[arg(long, value_name = "FILE", conflicts_with = "config")]
     key_file: Option<PathBuf>,
-    /// Check the key of this member configuration, and that its account has what the backup relies on
+    /// Check this member configuration's key, and that its storage account has the objects that the
+    /// backup needs
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 }
@@ -208,21 +209,25 @@ async fn verify(args: &BackupVerifyArgs, output: OutputArgs) -> anyhow::Result<P
         None => "intact",
     };
     let result = match (gaps.is_empty(), keys.is_some()) {
-        (true, true) => format!("{intact}, and the key is right"),
+        (true, true) => format!("{intact}, and the key is correct"),
         (true, false) => format!("{intact}; --key-file also checks your key"),
         (false, _) => count(gaps.len(), "problem"),
     };
     report::show(&directory, &summary, more, &[("result", result)], output)?;
     if output.is_text() && summary.relies_on.is_some() && !is_store_checked {
-        note("The account was not checked. Pass --config with a member's configuration for that.");
+        note(
+            "The account was not checked. To check it, pass --config with a member's \
+             configuration.",
+        );
     }
     if output.is_text() && is_store_checked {
         note(
-            "The account's objects were compared by name and size, and their bytes were not read. `oast operator store check --read-all` reads them.",
+            "The account's objects were compared by name and size; their contents were not read. \
+             `oast operator store check --read-all` reads them.",
         );
     }
     let hint = match summary.relies_on {
-        Some(_) => "`oast operator store check` says whether the farm still needs them",
+        Some(_) => "`oast operator store check` shows whether the farm still needs them",
         None => {
             "`oast operator backup create DIR --recheck` fetches the files that the farm still has"
         }

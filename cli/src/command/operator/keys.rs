@@ -23,7 +23,7 @@ pub enum KeysCommand {
         /// Reason for the audit log
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
-        /// The signing key or the encryption key is lost: continue with this member's keys
+        /// Continue with this member's keys after the signing key or the encryption key was lost
         #[arg(long)]
         force: bool,
         /// Skip the confirmation

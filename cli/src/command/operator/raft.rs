@@ -30,7 +30,8 @@ pub enum RaftCommand {
         /// Voter to remove in the same change
         #[arg(long, value_name = "ID")]
         replace: Option<u64>,
-        /// The replaced member's disk is lost: remove it even if the leader is missing history
+        /// Remove the replaced member even if the leader is missing history; use this if its disk
+        /// is lost
         #[arg(long, requires = "replace")]
         disk_lost: bool,
     },
@@ -42,7 +43,7 @@ pub enum RaftCommand {
         /// Skip the confirmation
         #[arg(long)]
         yes: bool,
-        /// The member's disk is lost: remove it even if the leader is missing history
+        /// Remove the member even if the leader is missing history; use this if its disk is lost
         #[arg(long)]
         disk_lost: bool,
     },

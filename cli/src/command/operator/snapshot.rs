@@ -55,8 +55,8 @@ pub enum SnapshotCommand {
         /// The member's ID
         #[arg(long, value_name = "ID", default_value_t = 1)]
         member: u64,
-        /// All members of the new cluster, each as ID=HOST:PORT, or as ID if every configuration lists
-        /// it under `peers` [default: this one alone]
+        /// All members of the new cluster, each as ID=HOST:PORT, or as ID if every configuration
+        /// lists it under `peers` [default: only this member]
         #[arg(long, value_name = "MEMBERS", value_delimiter = ',', value_parser = parse_member)]
         members: Vec<(u64, Option<String>)>,
         /// Cluster ID printed by the first restore; required for each further member
@@ -115,7 +115,7 @@ pub(super) fn parse_member(text: &str) -> Result<(u64, Option<String>), String> 
     };
     match (id.parse(), address.is_none_or(is_address)) {
         (Ok(id), true) => Ok((id, address.map(str::to_owned))),
-        _ => Err("write ID or ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
+        _ => Err("expected ID or ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
     }
 }
 

@@ -27,7 +27,7 @@ pub enum StoreCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Find missing and damaged objects, and name what they affect
+    /// Find missing and damaged objects, and report what they affect
     Check {
         /// Read and verify every byte, instead of testing that each object is present
         #[arg(long)]
@@ -41,7 +41,7 @@ pub enum StoreCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Make this cluster the owner of the farm's container, after a recovery or the restore of a snapshot
+    /// Make this cluster the owner of the farm's container, after a recovery or a snapshot restore
     ///
     /// The cluster that owned it stops using it within a minute.
     TakeOver {
@@ -147,7 +147,7 @@ async fn collect(
     });
     let (mut stream, _) = opened.await?;
     let done = stream.message().await?;
-    let done = done.context("the member stopped before it had finished: run the command again")?;
+    let done = done.context("the member stopped before it finished: run the command again")?;
     let value = json!({
         "removedFiles": done.removed_files,
         "removedBytes": done.removed_bytes,
@@ -158,7 +158,8 @@ async fn collect(
     })?;
     if output.is_text() && done.deferred_bytes > 0 {
         note(format!(
-            "Running tasks may use another {}. Wait for them or cancel their runs, then collect again.",
+            "Running tasks may be using another {}. Wait for them or cancel their runs, then \
+             collect again.",
             bytes(done.deferred_bytes)
         ));
     }

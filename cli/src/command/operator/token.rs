@@ -30,8 +30,7 @@ pub enum TokenCommand {
         /// Lifetime, such as 90d [default: until revoked]
         #[arg(long = "ttl", alias = "expires", value_name = "TIME")]
         expires: Option<TimeSpan>,
-        /// User who holds the token; teams' `members` set its permissions, up to --role (default:
-        /// admin)
+        /// User who holds the token; it gets the user's team roles, up to --role (default: admin)
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
         /// Group that the user belongs to; may be repeated

@@ -13,7 +13,7 @@ use crate::output::{DECLINED, OutputArgs, ago, confirm, note, table};
 pub enum UserCommand {
     /// List user names with the provider accounts that hold them
     List,
-    /// Free names for the next account that signs in with them, and end their sessions
+    /// Release user names for the next account that signs in with them, and end their sessions
     Release {
         /// User names
         #[arg(required = true, value_name = "NAME")]

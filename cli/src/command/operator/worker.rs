@@ -49,7 +49,7 @@ pub enum WorkerAdminCommand {
         /// Teams to reserve it for
         #[arg(value_name = "TEAM", required_unless_present_any = ["everybody", "for_team"])]
         teams: Vec<String>,
-        /// The earlier way to name a team
+        /// Former way to specify a team
         #[arg(long, value_name = "TEAM", hide = true)]
         for_team: Vec<String>,
         /// Make the worker available to all teams again

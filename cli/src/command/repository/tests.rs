@@ -68,9 +68,9 @@ fn an_app_replaces_the_token_and_shares_its_secrets_among_repositories() {
 fn mistakes_are_explained_before_anything_is_stored() {
     let ssh = "git@git.example:acme/web.git";
     for (url, options, has_login, expected) in [
-        (URL, ConnectOptions::default(), true, "which Git host"),
+        (URL, ConnectOptions::default(), true, "Git host cannot"),
         (URL, gitea(), false, "no token"),
-        (ssh, gitea(), true, "cannot fetch"),
+        (ssh, gitea(), true, "used to fetch"),
         ("farm:web", gitea(), true, "farm itself"),
     ] {
         let fresh = new_repository("shop", "web", url).unwrap();

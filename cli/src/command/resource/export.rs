@@ -34,7 +34,7 @@ pub(super) async fn run(
     if !output.is_text() && output.format != OutputFormat::Yaml {
         let error = CliError::usage("resources are exported only as YAML");
         return Err(error
-            .hint("`oast resource list` has the other formats")
+            .hint("`oast resource list` supports the other formats")
             .into());
     }
     let mut stored = find(&connect.client()?, args.kind).await?;
@@ -73,7 +73,7 @@ fn parse(stored: &json::Resource) -> Result<Resource, CliError> {
     );
     checked.value.and_then(|mut all| all.pop()).ok_or_else(|| {
         CliError::failed(plain(&message))
-            .hint("use a CLI of the farm's version, or correct the resource and apply it")
+            .hint("use the farm's version of `oast`, or correct the resource and apply it")
     })
 }
 

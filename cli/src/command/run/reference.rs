@@ -22,7 +22,8 @@ pub(super) struct RefArgs {
     /// Tag of that repository, which also names the version
     #[arg(long, value_name = "NAME", requires = "repository")]
     tag: Option<String>,
-    /// Commit of that repository; it has an upload's permissions unless it is a watched branch's head
+    /// Commit of that repository; it runs with the permissions of an upload unless it is the head
+    /// of a watched branch
     #[arg(long, value_name = "ID", requires = "repository")]
     commit: Option<String>,
 }

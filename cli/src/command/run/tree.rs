@@ -166,7 +166,7 @@ fn check(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
         .unwrap_or_else(|| "it is Git's own directory".to_owned());
     if why.contains("dubious ownership") {
         return Err(CliError::failed(format!(
-            "Git refuses {}: it belongs to another user",
+            "Git does not trust {}: it belongs to another user",
             root.display()
         ))
         .hint(format!(
@@ -175,7 +175,7 @@ fn check(git: &LocalGit, root: &Path) -> anyhow::Result<()> {
         ))
         .into());
     }
-    Err(CliError::failed(format!("{} is not a Git working tree, and only the files of one can be uploaded", root.display()))
+    Err(CliError::failed(format!("{} is not a Git working tree, so its files cannot be uploaded", root.display()))
         .hint("run `git init && git add .`, choose another directory with --dir, or use --repository NAME")
         .into())
 }
@@ -532,7 +532,7 @@ fn split(listed: &[u8]) -> anyhow::Result<Vec<&str>> {
                     String::from_utf8_lossy(name)
                 );
                 CliError::failed(message)
-                    .hint("rename the file, or let Git ignore it")
+                    .hint("rename the file, or add it to .gitignore")
                     .into()
             })
         })

@@ -34,14 +34,14 @@ pub enum MemberCommand {
         #[arg(long, conflicts_with = "group")]
         revoke_tokens: bool,
     },
-    /// Revoke the team's tokens that a user holds or created, member or not
+    /// Revoke the team's tokens that a user holds or created, even a non-member
     RevokeTokens {
         /// The team
         #[arg(value_name = "TEAM")]
         name: String,
         /// The user's name
         user: String,
-        /// Only list them
+        /// List the tokens without revoking them
         #[arg(long)]
         dry_run: bool,
         /// Skip the confirmation
@@ -224,7 +224,10 @@ async fn remove(
             "The tokens that its users created remain valid. To revoke them: oast team revoke-tokens {team} USER"
         ));
     } else if members.iter().any(|member| !member.group.is_empty()) {
-        note("The team also lists groups. If the user is in one of them, they keep its role.");
+        note(
+            "The team also lists groups. If the user is in one of them, they keep that group's \
+             role.",
+        );
     }
     Ok(answer)
 }

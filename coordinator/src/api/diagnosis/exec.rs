@@ -133,7 +133,7 @@ fn any_instance(seen: &ObservedFleet) -> Result<&InstanceView, Status> {
     };
     let able = seen.instances.iter().filter(responds);
     able.min_by_key(|one| !one.healthy).ok_or_else(|| {
-        unreachable("no instance's guest daemon responds: `oast fleet top FLEET` shows why")
+        unreachable("no instance's guest daemon is responding: `oast fleet top FLEET` shows why")
     })
 }
 

@@ -111,7 +111,7 @@ impl ApiService {
         to: &ImageVersion,
     ) -> Result<v1::CommitRange, &'static str> {
         if !caller.can_view(&from.team) || !caller.can_view(&to.team) {
-            return Err("a shared image does not reveal its source");
+            return Err("the source of a shared image is not visible to other teams");
         }
         if from.version.image != to.version.image {
             return Err("the versions belong to different images");

@@ -94,7 +94,7 @@ async fn a_fleet_without_the_daemon_says_what_it_lacks() {
     member.apply(FLEET).await.unwrap();
     let mut service = member.diagnosis(ADMIN);
     let empty = service.tail_fleet_logs(logs("a-0")).await.unwrap_err();
-    assert!(empty.message().contains("no version yet"), "{empty}");
+    assert!(empty.message().contains("a version yet"), "{empty}");
     publish(&member, 'a', b"disk").await;
     let plain = service.tail_fleet_logs(logs("a-0")).await;
     assert!(

@@ -100,7 +100,7 @@ async fn applying_settings_shows_a_plan_and_starts_a_rollout_unless_they_are_hel
     );
 
     let queued = member.apply(&fleet("error")).await.unwrap();
-    assert!(queued.settings_notes.concat().contains("has ended"));
+    assert!(queued.settings_notes.concat().contains("roll out after"));
     assert!(queued.rollout.is_empty() && shown(&member).await.settings_queued);
 }
 

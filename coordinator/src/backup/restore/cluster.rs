@@ -104,7 +104,8 @@ impl BackupRestore {
             .iter()
             .map(|(id, address)| format!("{id}={address}"));
         Err(Refused(format!(
-            "another member was restored with other members: pass --members {}, or start over on that member",
+            "another member was restored with a different member list: pass --members {}, or \
+             start over on that member",
             peers.collect::<Vec<String>>().join(",")
         )))
     }

@@ -248,7 +248,7 @@ fn another_farms_store_and_an_account_for_a_folders_repositories_are_refused() {
         .put("store-id", "77\n".into(), WriteCondition::Always)
         .unwrap();
     let error = hosts.restore(1).unwrap_err().to_string();
-    assert!(error.contains("another farm, with the id 77"), "{error}");
+    assert!(error.contains("another farm, with the ID 77"), "{error}");
 
     let hosts = NewHosts::with_account();
     farm_with_repository().back_up(&hosts.path("backup"));

@@ -41,7 +41,7 @@ impl GitHost {
                 }
                 _ => Err(PushRefusal {
                     summary: "not stored; push again",
-                    cause: "git receive-pack has failed".to_owned(),
+                    cause: "git receive-pack failed".to_owned(),
                 }),
             };
             if pusher::updated(&report).is_empty() {

@@ -103,7 +103,7 @@ impl HostedRepositories {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        warn!(oid, error = %chain(&error), "An object of Git LFS could not be read.");
+        warn!(oid, error = %chain(&error), "A Git LFS object could not be read.");
         let HostedError::Store(StoreError::Missing { .. } | StoreError::Corrupt { .. }) = error
         else {
             return Err(error);

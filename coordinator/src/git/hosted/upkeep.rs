@@ -100,7 +100,7 @@ impl HostedRepositories {
                     }
                     Err(error) => {
                         let error = chain(&error).to_string();
-                        warn!(repository, error, "Failed to merge packs; will try again.");
+                        warn!(repository, error, "Failed to merge packs; will retry.");
                         self.0.meters.not_compacted.inc();
                         retries.insert(repository.to_owned(), clock.monotonic() + PAUSE);
                     }

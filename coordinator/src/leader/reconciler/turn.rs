@@ -183,7 +183,7 @@ impl LeaderReconciler {
                 .term_state
                 .has_released(worker, incarnation, holdover.token)
             {
-                format!("worker `{worker}` has let go")
+                format!("worker `{worker}` released its lease")
             } else if silence >= self.lease_ttl {
                 format!(
                     "worker `{worker}` was silent for {} ms",
@@ -244,7 +244,7 @@ impl LeaderReconciler {
                 PlannerDecision::Begin(begin) => {
                     let note = match fleet.deleting {
                         true => "its scale sets are being deleted".to_owned(),
-                        false => format!("begins a batch of {}", begin.instances.len()),
+                        false => format!("starting a batch of {}", begin.instances.len()),
                     };
                     (Some(note), None, Some(Command::BeginBatch(begin)))
                 }

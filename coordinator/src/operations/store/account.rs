@@ -79,7 +79,7 @@ pub(super) fn require_unused(backend: &dyn StoreBackend, cluster: &str) -> Resul
         return Ok(());
     }
     Err(foreign(format!(
-        "it holds the artifacts of the store {}, which this member's ledger does not know",
+        "it holds the artifacts of the store {}, which is not recorded in this member's ledger",
         label.id
     )))
 }

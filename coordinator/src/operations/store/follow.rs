@@ -46,7 +46,7 @@ impl StoreMonitor {
         let (data_dir, place) = (self.location.data_dir.clone(), self.location.place.clone());
         self.tasks.detach("copy-store-identity", move || {
             if let Err(error) = write_identity_copy(&data_dir, &identity, &place) {
-                warn!(%error, "`oast doctor --config` will not know the store's identity.");
+                warn!(%error, "The store's identity will not be available to `oast doctor --config`.");
             }
         });
     }
@@ -112,7 +112,8 @@ impl StoreMonitor {
     pub(super) fn warn_of_configuration(&self) {
         match (&self.location.place, &self.location.configured.account) {
             (StorePlace::Account(url), configured) if configured.as_ref() != Some(url) => warn!(
-                "The farm's store is in {url}. Set `store` to that in this member's configuration, and remove `store_dir` and `private_dir`."
+                "The farm's store is in {url}. Set `store` to that URL in this member's \
+                 configuration, and remove `store_dir` and `private_dir`."
             ),
             (StorePlace::Folder(folder), Some(_)) => warn!(
                 "`store` is not used, because the farm's store is the folder {}. Move it with `oast operator store migrate`.",

@@ -37,7 +37,7 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Markup {
         @if let Some(problem) = problem {
             p.problem role="alert" { "✖ This member's scheduled backup failed: " (problem) }
         } @else if is_scheduled {
-            p.quiet { "This member makes backups on a schedule." }
+            p.quiet { "This member creates backups on a schedule." }
         }
         h2 { "Exports" }
         (or_problem(exporting.map(|listed| exports(&listed.get_ref().exports))))

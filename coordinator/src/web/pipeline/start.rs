@@ -30,7 +30,7 @@ pub(super) fn button(
     };
     let form = html! {
         form action="/act/run" method="post" {
-            p { "Runs the newest commit of " span.branch { (history.branch) } " like a push, including the pipeline's rollouts." }
+            p { "Runs the newest commit of " span.branch { (history.branch) } " as a push would, including the pipeline's rollouts." }
             input type="hidden" name="form" value=(token);
             input type="hidden" name="team" value=(pipeline.team);
             input type="hidden" name="repository" value=(pipeline.repository);

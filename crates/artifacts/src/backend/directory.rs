@@ -325,7 +325,7 @@ impl StoreBackend for DirectoryBackend {
         let mut is_restored = false;
         if let Some(trashed) = self.trash_path(name) {
             let restored = none_if_not_found(fs::rename(&trashed, &path));
-            let restored = restored.map_err(|err| BackendError::io("put back", &trashed, err))?;
+            let restored = restored.map_err(|err| BackendError::io("restore", &trashed, err))?;
             is_restored = restored.is_some();
         }
         match File::open(&path).and_then(|file| file.set_modified(wall_clock())) {
@@ -346,7 +346,7 @@ impl StoreBackend for DirectoryBackend {
         at: SystemTime,
     ) -> Result<(), BackendError> {
         let path = self.path(name)?;
-        let missing = || BackendError::missing("put aside", path.as_str());
+        let missing = || BackendError::missing("quarantine", path.as_str());
         let trashed = self.trash_path(name).ok_or_else(missing)?;
         self.make_parents(&trashed)?;
         let moved = File::open(&path).and_then(|file| {
@@ -356,9 +356,9 @@ impl StoreBackend for DirectoryBackend {
             file.set_modified(at)?;
             fs::rename(&path, &trashed).map(|()| true)
         });
-        match none_if_not_found(moved).map_err(|err| BackendError::io("put aside", &path, err))? {
+        match none_if_not_found(moved).map_err(|err| BackendError::io("quarantine", &path, err))? {
             Some(true) => Ok(()),
-            Some(false) => Err(BackendError::changed("put aside", path.as_str())),
+            Some(false) => Err(BackendError::changed("quarantine", path.as_str())),
             None => Err(missing()),
         }
     }

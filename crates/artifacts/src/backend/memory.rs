@@ -171,12 +171,12 @@ impl StoreBackend for MemoryBackend {
         version: &ObjectVersion,
         at: SystemTime,
     ) -> Result<(), BackendError> {
-        let state = &mut *self.request("put aside", name)?;
+        let state = &mut *self.request("quarantine", name)?;
         let found = state
             .objects
             .get_mut(name)
             .filter(|found| found.is(version));
-        let found = found.ok_or_else(|| BackendError::changed("put aside", name))?;
+        let found = found.ok_or_else(|| BackendError::changed("quarantine", name))?;
         found.renew(state.requests, Some(at));
         Ok(())
     }

@@ -103,7 +103,7 @@ impl LogCourier {
                 .upstream
                 .append(&self.key, self.carried, Bytes::from(piece));
             self.carried = carried.map_err(|err| StoreError::Upstream {
-                action: "take the log",
+                action: "accept the log",
                 object: self.path.to_string(),
                 err,
             })?;

@@ -63,7 +63,7 @@ impl ArtifactStore {
             digest: object.digest(),
             path: self.object_path(object),
             reason,
-            remedy: "nothing was stored; it is sent again",
+            remedy: "nothing was stored; it will be sent again",
         }
     }
 }

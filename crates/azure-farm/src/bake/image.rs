@@ -42,7 +42,7 @@ impl VmBackend<'_> {
         };
         if !exists {
             let number = u16::try_from(last).unwrap_or(u16::MAX);
-            self.log_step(number, "take away what makes the machine this one machine");
+            self.log_step(number, "remove machine-specific data");
             self.generalize().await?;
             self.take_snapshot(&name, key, &origin, SnapshotKind::Full)
                 .await?;

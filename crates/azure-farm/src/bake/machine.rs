@@ -237,7 +237,7 @@ impl AzureBaker {
             secrets,
         };
         let command = ArmName::new(format!("{name}-{machine}"));
-        let command = command.map_err(|problem| attempt_error("find a name", &problem))?;
+        let command = command.map_err(|problem| attempt_error("name the Run Command", &problem))?;
         self.delete_commands(machine, &kept.add(command.clone()))
             .await;
         let look = || commands::get(scope, machine, &command);
@@ -377,7 +377,7 @@ impl<'a> BuilderVm<'a> {
 
     fn resource_name(&self, what: &str) -> Result<ArmName, AttemptError> {
         let name = format!("{}-{what}", name_prefix(self.attempt));
-        ArmName::new(name).map_err(|problem| attempt_error("find a name", &problem))
+        ArmName::new(name).map_err(|problem| attempt_error("name the Run Command", &problem))
     }
 
     /// Records the existing and planned resources in the intent log, and marks them as in use.
@@ -569,7 +569,7 @@ impl<'a> BuilderVm<'a> {
         source: &ImageTraits,
     ) -> Result<String, AttemptError> {
         let name = ArmName::new(format!("{machine}-os"))
-            .map_err(|problem| attempt_error("find a name", &problem))?;
+            .map_err(|problem| attempt_error("name the Run Command", &problem))?;
         let vm = &self.bakes.options.vm;
         let kind = vm.os_disk.storage_account_type.as_deref();
         let mut body = json!({
@@ -712,7 +712,7 @@ impl<'a> BuilderVm<'a> {
         ask.run_to_completion("stop the VM", call, SHORT).await?;
         present.stopped = true;
         let disk = ArmName::new(format!("{}-os", present.name));
-        let disk = disk.map_err(|problem| attempt_error("find a name", &problem))?;
+        let disk = disk.map_err(|problem| attempt_error("name the Run Command", &problem))?;
         let disk = scope.compute("disks", &disk);
         let call = snapshots::of_disk(scope, name, &self.bakes.region, &disk, tags, kind);
         let wanted = &self.bakes.options;

@@ -221,7 +221,7 @@ impl AzureBaker {
         // azure-compute-docs, troubleshooting-shared-images.md
         if vm.disk_encryption_set.is_some() && !own.eq_ignore_ascii_case(other) {
             return Err(AttemptError::failed(
-                "a gallery in another subscription cannot take an encrypted disk: remove \
+                "a gallery in another subscription cannot accept an encrypted disk: remove \
                  `bake.azure.diskEncryptionSet`, or change `azure.gallery` of the workers",
             ));
         }

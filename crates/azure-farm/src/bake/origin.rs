@@ -36,7 +36,8 @@ impl AzureBaker {
         let source = self.source(&image.image)?;
         self.clean_up_earlier_attempts(attempt).await?;
         let name = format!("{}-base", name_prefix(attempt));
-        let name = ArmName::new(name).map_err(|problem| attempt_error("find a name", &problem))?;
+        let name = ArmName::new(name)
+            .map_err(|problem| attempt_error("name the Run Command", &problem))?;
         let call = disks::get(&self.scope, &name);
         let call = call.map_err(|problem| attempt_error("write the cleanup record", &problem))?;
         let debt = CleanupRecord {

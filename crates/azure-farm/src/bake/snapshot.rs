@@ -63,7 +63,7 @@ impl VmBackend<'_> {
         if generation > 0 {
             name = format!("{name}-g{generation}");
         }
-        ArmName::new(name).map_err(|problem| attempt_error("find a name", &problem))
+        ArmName::new(name).map_err(|problem| attempt_error("name the Run Command", &problem))
     }
 
     /// The disk in the snapshot with this name, which need not exist yet.

@@ -37,15 +37,16 @@ impl AssumptionCheck<'_> {
             OrchestrationMode::Flexible => (
                 "interface edits",
                 self.update_keeps_interface().await,
-                "a VM update keeps the edits of its network interface",
-                "a VM update undid the edits of its network interface, so it can undo a drain",
+                "a VM update preserves changes to its network interface",
+                "a VM update reverted changes to its network interface, so it can undo a drain",
                 "use `azure.orchestration: uniform`, and report this result",
             ),
             OrchestrationMode::Uniform => (
                 "scale set ETags",
                 self.tag_write_changes_etag().await,
-                "a write of only tags changes the ETag, and the old one is rejected",
-                "Azure accepted an ETag from before a write of tags, so workers can overwrite each other",
+                "a tag-only update changes the ETag, and the old one is rejected",
+                "Azure accepted an ETag from before a tag update, so workers can overwrite each \
+                 other's changes",
                 "use `azure.orchestration: flexible`, and report this result",
             ),
         };

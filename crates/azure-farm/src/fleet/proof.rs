@@ -43,7 +43,7 @@ impl ProofChecks {
             return Err(failed(ErrorKind::Transient, reason));
         };
         let InstanceProof::Azure { signature } = proof else {
-            let reason = "it presents no attested document".to_owned();
+            let reason = "it presented no attested document".to_owned();
             return Err(failed(ErrorKind::Denied, reason));
         };
         let nonce = binding.azure_nonce();

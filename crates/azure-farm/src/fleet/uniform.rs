@@ -293,7 +293,9 @@ impl UniformSet<'_> {
             zone: member.and_then(|member| member.seen.zone.clone()),
             protected: member
                 .filter(|member| member.seen.protection.from_set_actions)
-                .map(|_| "its protection policy keeps the scale set from changing it".to_owned()),
+                .map(|_| {
+                    "its protection policy prevents the scale set from changing it".to_owned()
+                }),
         })
     }
 

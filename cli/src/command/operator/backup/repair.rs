@@ -68,7 +68,7 @@ pub(super) async fn run(
     if findings.is_empty() {
         return Ok(ProcessExit::Ok);
     }
-    let hint = "repeat this with another backup directory, or use the other fix of each finding";
+    let hint = "try another backup directory, or use the alternative fix listed for each finding";
     Err(CliError::failed("the store is still damaged")
         .hint(hint)
         .into())
@@ -129,7 +129,7 @@ fn parse_objects(names: &[String]) -> Result<Vec<StoreObject>, FarmBackupError> 
     let parse = |name: &String| {
         StoreObject::from_name(name).ok_or_else(|| {
             FarmBackupError::Refused(format!(
-                "the farm names the unknown object {name:?}: use the farm's version of `oast`"
+                "the farm reported the unknown object {name:?}: use the farm's version of `oast`"
             ))
         })
     };

@@ -41,10 +41,10 @@ pub struct Args {
     /// Backup to restore [default: the newest]
     #[arg(long)]
     id: Option<String>,
-    /// Restore although files are missing or damaged
+    /// Restore even if files are missing or damaged
     #[arg(long)]
     allow_missing: bool,
-    /// Restore although the encryption key is lost, and with it all secrets and the signing key
+    /// Restore without the encryption key; all secrets and the signing key are lost
     #[arg(long)]
     without_key: bool,
     /// Skip the confirmation when the store already holds a farm's data
@@ -55,7 +55,7 @@ pub struct Args {
 fn parse_addressed(text: &str) -> Result<(u64, String), String> {
     match parse_member(text) {
         Ok((id, Some(address))) => Ok((id, address)),
-        _ => Err("write ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
+        _ => Err("expected ID=HOST:PORT, such as 1=m1.example:7444".to_owned()),
     }
 }
 
@@ -96,7 +96,8 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
     let restore = Arc::new(BackupRestore::prepare(backup, &config, store, choices)?);
     // Two clusters on one store would collect each other's artifacts.
     let question = format!(
-        "{place} holds a farm's data, and the restored farm deletes what it does not need there. Are all its old members permanently stopped?"
+        "{place} contains a farm's data, and the restored farm will delete anything there that it \
+         does not need. Are all the old members permanently stopped?"
     );
     if restore.takes_over_store()? && !confirm(&question, args.yes)? {
         return Ok(DECLINED);

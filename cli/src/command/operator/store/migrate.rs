@@ -203,7 +203,8 @@ fn show(output: OutputArgs, status: &StoreMigrationStatus) -> std::io::Result<()
     })?;
     if output.is_text() && status.damaged_objects > 0 {
         note(format!(
-            "Damaged objects that were skipped: {}. `oast operator store check` names what they affect.",
+            "Damaged objects that were skipped: {}. `oast operator store check` shows what they \
+             affect.",
             status.damaged_objects
         ));
     }

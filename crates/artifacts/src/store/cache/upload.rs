@@ -203,7 +203,11 @@ impl ArtifactStore {
             return Ok(self.missing(chunks));
         };
         ask_missing(&*upstream, chunks).map_err(|err| {
-            StoreError::upstream("say what it has of", &StoreObject::Manifest(blob), err)
+            StoreError::upstream(
+                "list the missing chunks of",
+                &StoreObject::Manifest(blob),
+                err,
+            )
         })
     }
 }

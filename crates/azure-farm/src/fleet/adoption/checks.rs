@@ -154,7 +154,7 @@ pub(super) fn adoption(
         let actual = pools(address);
         for pool in actual.difference(&declared) {
             plan.block(format!(
-                "instances serve in {pool}: add it to the fleet's pools (`azure.pool`)"
+                "instances are in {pool}: add it to the fleet's pools (`azure.pool`)"
             ));
         }
         for pool in declared.difference(&actual) {
@@ -165,7 +165,7 @@ pub(super) fn adoption(
     }
     plan.warnings.extend([
         "The first rollout cannot roll back, because the current image is not a version of the farm.",
-        "The fleet's `count` decides the capacity. Remove autoscale settings from the set.",
+        "The fleet's `count` determines the capacity. Remove autoscale settings from the set.",
     ].map(str::to_owned));
     match mode {
         OrchestrationMode::Uniform => uniform(body, fleet, !declared.is_empty(), plan),
