@@ -64,7 +64,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, destination: log-analytics }
             exp_annotations:
-              summary: The farm's records have waited for their export to log-analytics for over 15 minutes.
+              summary: The export to log-analytics is more than 15 minutes behind.
               runbook: docs/runbooks/export.md
               runbook_url: /export.md
       - eval_time: 25m
@@ -91,7 +91,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: "The cluster has no leader: nothing is accepted or scheduled."
+              summary: "The cluster has no leader: no changes are accepted and no tasks are scheduled."
               runbook: docs/runbooks/no-leader.md
               runbook_url: /no-leader.md
 
@@ -104,7 +104,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: "The cluster has no leader: nothing is accepted or scheduled."
+              summary: "The cluster has no leader: no changes are accepted and no tasks are scheduled."
               runbook: docs/runbooks/no-leader.md
               runbook_url: /no-leader.md
 
@@ -521,7 +521,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, team: shop }
             exp_annotations:
-              summary: Polling a repository of team shop is failing or skips a branch.
+              summary: Polling a repository of team shop is failing or skipping a branch.
               runbook: docs/runbooks/repository-failing.md
               runbook_url: /repository-failing.md
       - eval_time: 97m

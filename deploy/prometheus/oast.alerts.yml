@@ -22,7 +22,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Tasks are waiting more than a minute for a worker more often than the objective allows."
+          summary: "More tasks than the objective allows are waiting over a minute for a worker."
           runbook: docs/runbooks/queue-wait.md
           runbook_url: "{{ $externalLabels.runbooks }}/queue-wait.md"
       - alert: OastRunsErroredFast
@@ -56,7 +56,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "The cluster has no leader: nothing is accepted or scheduled."
+          summary: "The cluster has no leader: no changes are accepted and no tasks are scheduled."
           runbook: docs/runbooks/no-leader.md
           runbook_url: "{{ $externalLabels.runbooks }}/no-leader.md"
       - alert: OastMemberSilent
@@ -114,7 +114,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The clock of {{ $labels.instance }} is too far off for it to lead."
+          summary: "The clock of {{ $labels.instance }} is too skewed for it to become leader."
           runbook: docs/runbooks/clock-wrong.md
           runbook_url: "{{ $externalLabels.runbooks }}/clock-wrong.md"
   - name: oast-disk
@@ -225,7 +225,7 @@ groups:
         labels:
           severity: page
         annotations:
-          summary: "No worker is connected: nothing is baked or rolled out."
+          summary: "No worker is connected: bakes and rollouts cannot run."
           runbook: docs/runbooks/no-workers.md
           runbook_url: "{{ $externalLabels.runbooks }}/no-workers.md"
       - alert: OastTasksUnplaceable
@@ -295,7 +295,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Polling a repository of team {{ $labels.team }} is failing or skips a branch."
+          summary: "Polling a repository of team {{ $labels.team }} is failing or skipping a branch."
           runbook: docs/runbooks/repository-failing.md
           runbook_url: "{{ $externalLabels.runbooks }}/repository-failing.md"
       - alert: OastDeliveryFailing
@@ -315,7 +315,7 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "The farm's records have waited for their export to {{ $labels.destination }} for over 15 minutes."
+          summary: "The export to {{ $labels.destination }} is more than 15 minutes behind."
           runbook: docs/runbooks/export.md
           runbook_url: "{{ $externalLabels.runbooks }}/export.md"
       - alert: OastExportLostRecords

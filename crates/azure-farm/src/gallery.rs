@@ -352,8 +352,8 @@ impl PublishJob<'_> {
         }
         let (id, run) = (found["id"].as_str().unwrap_or_default(), self.copy.run);
         Err(AttemptError::failed(format!(
-            "{id} belongs to another farm: `oast retry {run}` publishes under another number. \
-             Give each farm its own `azure.gallery` and `azure.group`"
+            "{id} belongs to another farm: `oast retry {run}` publishes with a new version \
+             number. Give each farm its own `azure.gallery` and `azure.group`"
         )))
     }
 

@@ -64,7 +64,7 @@ impl ReadinessChecks {
             Ok(body) => return Some(body),
             Err(problem) => problem,
         };
-        let grant = "assign the workers' role of the current template there";
+        let grant = "assign the worker role from the current template at that scope";
         findings.push(match problem.class {
             ErrorClass::NotFound => missing(id, key),
             _ => unchecked(id, &problem, grant),
@@ -107,11 +107,11 @@ impl ReadinessChecks {
 pub(crate) fn unchecked(what: &str, problem: &AzureError, grant: &str) -> FleetFinding {
     match problem.class {
         ErrorClass::Denied => FleetFinding::warning(
-            format!("{what} is not checked, because workers may not read it"),
+            format!("{what} was not checked, because workers lack permission to read it"),
             grant,
         ),
         _ => FleetFinding::warning(
-            format!("{what} is not checked ({problem})"),
+            format!("{what} was not checked ({problem})"),
             "try again later",
         ),
     }

@@ -69,7 +69,7 @@ fn hint(problem: &AzureError) -> &'static str {
             "; change the setting that the policy forbids, such as a size, a region or the tags, or ask for an exemption"
         }
         "AuthorizationFailed" | "LinkedAuthorizationFailed" => {
-            "; assign the workers' role of the current template on that scope"
+            "; assign the worker role from the current template at that scope"
         }
         "VMMarketplaceInvalidInput" => "; set `bake.azure.plan` to the plan of the base image",
         "ResourcePurchaseValidationFailed" => "; run `az vm image terms accept`",

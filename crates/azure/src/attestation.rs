@@ -98,8 +98,8 @@ pub enum AttestationError {
     Untrusted(String),
     /// The only error that says nothing about the peer.
     #[error(
-        "the intermediate certificate {url} cannot be downloaded ({reason}); let the worker reach \
-         it, or put it into the file `azure.attestation.intermediates`"
+        "the intermediate certificate {url} cannot be downloaded ({reason}); let the worker \
+         reach it, or add it to the file `azure.attestation.intermediates`"
     )]
     Download { url: String, reason: String },
 }

@@ -352,7 +352,7 @@ impl LongRunningOperation {
         }
         match self.verb {
             CallVerb::Act | CallVerb::Read => Err(lost_operation_error(
-                "the operation is no longer known; check the resource for its outcome",
+                "the operation no longer exists; check the resource for its outcome",
             )),
             CallVerb::Write | CallVerb::Delete => Ok(self.enter_phase(PollPhase::Resource)),
         }
@@ -451,7 +451,7 @@ fn target_of(target: &str, verb: CallVerb) -> String {
 fn failed_state_error(how: &'static str, body: Option<&Value>) -> AzureError {
     let mut problem = AzureError::of_operation(None, how, &http::HeaderMap::new());
     let name = body.and_then(|body| text(body, &["id"]));
-    problem.message = format!("the resource was left as {how}");
+    problem.message = format!("the resource ended in the state {how}");
     problem.target = name;
     problem
 }

@@ -210,7 +210,7 @@ impl AzureError {
             said.code = format!("Operation{status}");
         }
         if said.message.is_empty() {
-            said.message = format!("the operation ended as {status} without details");
+            said.message = format!("the operation ended with status {status} and no details");
         }
         let mut problem = said.classify(None, None);
         problem.request_id = request_id(headers);

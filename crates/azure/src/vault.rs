@@ -129,7 +129,7 @@ impl VaultClient {
                 return Err(unreadable("the next page is at another address"));
             }
         }
-        Err(unreadable("the list does not end"))
+        Err(unreadable("the list has too many pages"))
     }
 
     /// The newest value of a secret, and the URL of that version.

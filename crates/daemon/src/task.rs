@@ -573,7 +573,7 @@ impl TaskHandle {
 
 /// A [`JobHandle`] will never produce its value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("task {task} gave no result: {outcome:?}")]
+#[error("task {task} returned no result: {outcome:?}")]
 pub struct JobLost {
     /// The task's name.
     pub task: &'static str,

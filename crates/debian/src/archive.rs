@@ -133,7 +133,7 @@ impl VerifiedArchives {
         let warning = |vendor: &ReleaseFile| {
             let source = &vendor.source;
             format!(
-                "warning: using the vendor archive {} ({}, in {}), because the distribution lacks a required package; list it under [[bake.mirrors]], or the image depends on this worker's apt sources",
+                "warning: using the vendor archive {} ({}, in {}), because the distribution lacks a required package; list it under [[bake.mirrors]]; otherwise the image depends on this worker's apt sources",
                 source.url, source.suite, source.named_by
             )
         };
@@ -474,7 +474,7 @@ fn read(
     let digest = hex(&hasher.finalize());
     if bytes.len() as u64 != limit || digest != index.plain.sha256 {
         return Err(format!(
-            "its text has SHA-256 {digest}, but the signed release file says {}",
+            "its text has SHA-256 {digest}, but the signed release file lists {}",
             index.plain.sha256
         ));
     }

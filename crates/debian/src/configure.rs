@@ -66,7 +66,7 @@ pub struct ConfinedOutput {
 
 /// A sandbox that could not be made, as opposed to a program that failed in it.
 #[derive(Debug, thiserror::Error)]
-#[error("run {program} confined: {reason}")]
+#[error("run {program} in a sandbox: {reason}")]
 pub struct ConfineError {
     pub program: String,
     pub reason: String,
@@ -95,7 +95,7 @@ pub enum ConfigureError {
         status: i32,
         output: String,
     },
-    #[error("configure the base system: {packages} stayed unconfigured:\n{output}")]
+    #[error("configure the base system: {packages} remained unconfigured:\n{output}")]
     Incomplete { packages: String, output: String },
     #[error("configure the base system: write {path}")]
     Write {
@@ -275,7 +275,7 @@ impl ConfigureJob<'_> {
         std::fs::remove_dir_all(&scratch).map_err(write_error(scratch.as_str()))?;
         let output = result?;
         let text = String::from_utf8_lossy(&output.output).into_owned();
-        tracing::debug!(what, status = output.status, "A confined program ended.");
+        tracing::debug!(what, status = output.status, "A sandboxed program exited.");
         if output.status != 0 {
             return Err(ConfigureError::Failed {
                 what,

@@ -118,7 +118,10 @@ impl<'a> BootstrapJob<'a> {
             Ok((plan, extended)) => Some((extended, plan)),
             Err(error) => {
                 let error = oast_daemon::telemetry::chain(&error);
-                let note = format!("the vendor archives in the apt sources do not help: {error}");
+                let note = format!(
+                    "the vendor archives in the apt sources cannot satisfy the dependencies \
+                     either: {error}"
+                );
                 self.context.progress.note(&note);
                 None
             }

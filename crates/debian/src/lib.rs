@@ -184,7 +184,7 @@ pub struct UnpackedBase {
 pub enum BaseError {
     #[error("build a base from `{name}`: the engine supports {known}")]
     Distribution { name: String, known: String },
-    #[error("build a base for {wanted}: this worker runs {native} programs only")]
+    #[error("build a base for {wanted}: this worker runs only {native} programs")]
     Architecture {
         wanted: String,
         native: &'static str,

@@ -112,7 +112,7 @@ pub enum SourceError {
         apt_root: Utf8PathBuf,
     },
     #[error(
-        "find packages for suite {suite}: {named_by} has no keyring to check its signature with. \
+        "find packages for suite {suite}: {named_by} has no keyring to verify its signature. \
          Specify one (`keyring:` in the pipeline or worker configuration, `Signed-By:` in an apt \
          source)"
     )]

@@ -46,7 +46,7 @@ pub enum DebUnpackError {
         other: String,
         path: String,
     },
-    #[error("unpack {package}: the file {path} holds {found}")]
+    #[error("unpack {package}: the file {path} contains {found}")]
     Misnamed {
         package: String,
         path: Utf8PathBuf,

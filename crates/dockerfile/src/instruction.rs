@@ -282,7 +282,7 @@ fn parse_args(rest: &str, escape: char) -> InstructionResult<Vec<(String, Option
     let args = words.map(|word| match word.split_once('=') {
         Some(("", _)) => refuse(
             "ARG has a value without a name",
-            "write `NAME=value`, without blanks",
+            "write `NAME=value`, without spaces",
         ),
         Some((name, default)) => Ok((name.to_owned(), Some(default.to_owned()))),
         None => Ok((word.to_owned(), None)),

@@ -157,7 +157,7 @@ fn read_heredoc<'a>(
     let name = shorten(&marker.name);
     refuse(
         format!("the heredoc `{name}` is not terminated"),
-        format!("add a line that holds only `{name}`"),
+        format!("add a line that contains only `{name}`"),
     )
 }
 

@@ -184,7 +184,7 @@ fn origin(stored: &DockerInstruction, from: &str) -> InstructionResult<(CopySour
         let message = format!("the source `{from}` was not resolved");
         InstructionError::new(
             message,
-            "upgrade the workers to one version, and start a new run",
+            "upgrade all workers to the same version, and start a new run",
         )
     })?;
     let source = match origin.stage.clone() {

@@ -150,7 +150,7 @@ fn path_tokens(pattern: &str) -> Result<Vec<PatternToken>, &'static str> {
                 is_negated: true,
                 ranges: Vec::new(),
             },
-            '[' => class(&mut rest).ok_or("has a `[` without characters and a `]`")?,
+            '[' => class(&mut rest).ok_or("has an empty or unclosed `[`")?,
             '\\' => PatternToken::Literal(take_char(&mut rest).ok_or("ends with a backslash")?),
             other => PatternToken::Literal(other),
         });

@@ -182,7 +182,7 @@ impl<'a> WordExpander<'a> {
                     return Ok(text.to_owned());
                 }
                 let separator = if note.is_empty() { "" } else { ": " };
-                let message = format!("needs a value of {name}{separator}{}", shorten(&note));
+                let message = format!("needs a value for {name}{separator}{}", shorten(&note));
                 refuse(
                     message,
                     "declare it with ARG, and set it in `dockerfile.args`",
@@ -269,7 +269,7 @@ fn choose(ends: &[usize], is_longest: bool) -> usize {
 }
 
 fn unclosed<T>(end: char) -> InstructionResult<T> {
-    let hint = "add it, or escape the character that it would close";
+    let hint = "add it, or escape the opening character";
     refuse(format!("lacks a closing `{end}`"), hint)
 }
 
@@ -319,7 +319,7 @@ mod tests {
             ("${A", "lacks a closing `}`"),
             ("${}", "without a name"),
             ("${A:1:2}", "does not support"),
-            ("${U:?set it}", "needs a value of U: set it"),
+            ("${U:?set it}", "needs a value for U: set it"),
             (nested.as_str(), "nests more than"),
         ] {
             let error = expand(text).unwrap_err();

@@ -62,11 +62,11 @@ pub(crate) fn json_list(text: &str) -> InstructionResult<Option<Vec<String>>> {
     let strings = values.iter().map(|value| value.as_str().map(str::to_owned));
     match strings.collect::<Option<Vec<String>>>() {
         Some(strings) if strings.iter().any(|one| one.contains('\0')) => {
-            refuse("the list holds a NUL character", "remove `\\u0000`")
+            refuse("the list contains a NUL character", "remove `\\u0000`")
         }
         Some(strings) => Ok(Some(strings)),
         None => refuse(
-            "the list holds something other than strings",
+            "the list contains an item that is not a string",
             "put every item in double quotes",
         ),
     }

@@ -40,7 +40,7 @@ fn entries(client: &GitHostClient, mut page: Value) -> Result<Vec<Value>, GitHos
     match list {
         Value::Array(entries) => Ok(entries),
         _ => Err(GitHostError::retry(format!(
-            "the response is not a list of {}'s API; check `host.kind` and `host.api`",
+            "the response is not a list from {}'s API; check `host.kind` and `host.api`",
             client.project.api.title()
         ))),
     }

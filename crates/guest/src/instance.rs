@@ -326,7 +326,7 @@ impl GuestInstance {
             stored.release.metrics.clone_from(&probes.metrics);
         });
         if let Err(error) = saved {
-            sys::log(format_args!("<4>The probes are not stored: {error}."));
+            sys::log(format_args!("<4>The probes could not be stored: {error}."));
         }
         self.update(|state| {
             // Changing the check must not take a healthy instance out of rotation before it runs.

@@ -82,7 +82,7 @@ pub(crate) fn is_of_program(error: &io::Error) -> bool {
 /// What to try when a program does not exist.
 pub(crate) fn missing_program_hint(program: &str) -> &'static str {
     if program.contains([' ', '|', ';', '&', '<', '>', '$', '=']) {
-        "no shell reads the command, so pass its words separately, or use `sh -c '...'`"
+        "the command does not run in a shell, so pass its words separately, or use `sh -c '...'`"
     } else if program.contains('/') {
         "check the path, and the interpreter in its first line"
     } else {

@@ -155,7 +155,7 @@ impl VerifiedClaims {
         };
         let claim = claims.iter().find(is_left_out)?;
         Some(format!(
-            "the provider left out the claim `{claim}` because there are too many (Entra ID: more than 200): use app roles, or limit the token to groups that are assigned to the application"
+            "the provider left out the claim `{claim}` because it has too many values (Entra ID: more than 200): use app roles, or limit the token to groups that are assigned to the application"
         ))
     }
 

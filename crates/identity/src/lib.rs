@@ -132,7 +132,7 @@ impl SignIn {
         let issuer = claims::issuer(token)?;
         let Some(provider) = self.providers.get(&issuer) else {
             return Err(IdentityError::Refused(format!(
-                "this farm accepts no tokens of {issuer}: a CI job needs a rule under `[[workloads]]` with that `issuer`"
+                "this farm does not accept tokens from {issuer}: a CI job needs a rule under `[[workloads]]` with that `issuer`"
             )));
         };
         let mut azure = [AZURE_AUDIENCE, AZURE_AUDIENCE_ID].into_iter();
@@ -158,7 +158,7 @@ impl SignIn {
             }
         }
         Err(refusal.unwrap_or(IdentityError::NotConfigured(
-            "no CI system is configured here",
+            "this farm has no CI system configured",
         )))
     }
 
@@ -215,7 +215,7 @@ impl SignIn {
             let reported = std::mem::replace(&mut person.name, bound.to_owned());
             if !same_user(&reported, bound) {
                 warnings.push(format!(
-                    "the provider now calls this account `{reported}`, but it stays `{bound}` until a farm administrator runs `oast operator user release {bound}`"
+                    "this account is now named `{reported}` at the provider, but it remains `{bound}` until a farm administrator runs `oast operator user release {bound}`"
                 ));
             }
         }

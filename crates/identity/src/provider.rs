@@ -71,7 +71,7 @@ fn issuer_mismatch(place: &str, issuer: &str) -> String {
     const TENANT: &str = "{tenantid}";
     match issuer.contains(TENANT) {
         true => format!(
-            "{place} serves many tenants, and a farm accepts one: set `issuer` to `{}` with the ID of your directory",
+            "{place} serves many tenants, but a farm accepts only one: set `issuer` to `{}` with the ID of your directory",
             issuer.replace(TENANT, "TENANT-ID")
         ),
         false => format!("{place} belongs to `{issuer}`: set `issuer` to that"),
@@ -222,7 +222,7 @@ impl OidcProvider {
         let request = HttpRequest::get(place).and_then(|get| get.header("authorization", &bearer));
         match self.exchange(&self.user_info_client, place, request)? {
             (200, claims) => Ok(claims),
-            (status, _) => Err(self.unreachable(format!("{place} answered {status}"))),
+            (status, _) => Err(self.unreachable(format!("{place} responded with {status}"))),
         }
     }
 
@@ -262,7 +262,10 @@ impl OidcProvider {
             let explanation = explain(status, &body).filter(|_| !status.is_success());
             let reason =
                 explanation.unwrap_or_else(|| format!("not the expected document ({err})"));
-            self.unreachable(format!("{place} answered {}: {reason}", status.as_u16()))
+            self.unreachable(format!(
+                "{place} responded with {}: {reason}",
+                status.as_u16()
+            ))
         })?;
         Ok((status.as_u16(), document))
     }

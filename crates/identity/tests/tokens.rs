@@ -208,7 +208,7 @@ fn a_person_is_admitted_with_a_good_token_only() {
     assert!(changed("nbf", json!(now() + 3600)).contains("not valid yet"));
     assert!(changed("aud", json!("shop")).contains("audience must be `farm`"));
     assert!(changed("exp", Value::Null).contains("`exp`"));
-    assert!(changed("iss", json!("https://elsewhere.example")).contains("accepts no tokens"));
+    assert!(changed("iss", json!("https://elsewhere.example")).contains("does not accept tokens"));
 
     let claims = provider.claims(ann);
     let forged = signed(&key(), &json!({ "alg": "ES256", "kid": "one" }), &claims);
@@ -301,7 +301,7 @@ fn a_role_follows_the_account_and_not_the_name_in_its_token() {
     // Nor does it lose anything when its address changes.
     let married = enter(farm, &mut ledger, user("1", "new@example.com")).unwrap();
     assert_eq!(married.person.farm, Some(TeamRole::Admin));
-    assert!(married.warnings[0].contains("it stays `ann@example.com`"));
+    assert!(married.warnings[0].contains("it remains `ann@example.com`"));
 }
 
 #[test]

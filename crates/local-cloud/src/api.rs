@@ -167,7 +167,7 @@ impl LocalCloud for CloudApi {
         let call = request.into_inner();
         let image = call
             .image
-            .ok_or_else(|| Status::invalid_argument("image: is needed"))?;
+            .ok_or_else(|| Status::invalid_argument("image: is required"))?;
         self.act(InstanceCall {
             operation_id: call.operation_id,
             caller_token: call.caller_token,
@@ -321,7 +321,7 @@ impl LocalCloud for CloudApi {
         request: Request<wire::PrefetchRequest>,
     ) -> Result<Response<wire::PrefetchResponse>, Status> {
         let image = request.into_inner().image;
-        let image = image.ok_or_else(|| Status::invalid_argument("image: is needed"))?;
+        let image = image.ok_or_else(|| Status::invalid_argument("image: is required"))?;
         let began = self.clock.monotonic();
         self.cloud
             .prefetch(&convert::image(image))

@@ -39,7 +39,7 @@ pub fn of_connection(
     let own_ports = [DAEMON_PORT, HEALTH_PORT, spec.service_port];
     if own_ports.contains(&port) || spec.health.port == Some(port) {
         return Some(SetObstacle {
-            problem: format!("`local.connect` takes port {port}, on which the instance listens"),
+            problem: format!("`local.connect` uses port {port}, on which the instance listens"),
             fix: "choose another port in `local.connect`".to_owned(),
         });
     }

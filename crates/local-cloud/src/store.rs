@@ -43,7 +43,8 @@ pub enum CloudStoreError {
     },
     /// The content is not what this version writes.
     #[error(
-        "read {path}: it is not a record of this version; move the file away to continue without it"
+        "read {path}: this version cannot parse the record; move the file elsewhere to continue \
+         without it"
     )]
     Parse {
         /// The file.

@@ -170,7 +170,7 @@ fn load(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
             return Ok(Some(file));
         }
     }
-    Err(format!("is in none of {}", FOLDERS.join(", ")))
+    Err(format!("was not found in {}", FOLDERS.join(", ")))
 }
 
 /// Texts of the drop-ins in the order of their file names, each name once.

@@ -158,7 +158,7 @@ impl DemandMemory {
 fn usable_observation<'a>(input: &ScalingInput<'a>) -> Result<&'a ObservedFleet, &'static str> {
     match input.seen {
         _ if input.fleet.good.is_none() => Err("no rollout has succeeded yet"),
-        _ if input.revoked => Err("the good version is revoked"),
+        _ if input.revoked => Err("the stable version is revoked"),
         Some(seen) if seen.error.is_none() => Ok(seen),
         _ => Err("its instances are not observed"),
     }

@@ -424,7 +424,7 @@ pub struct LedgerChanges {
 pub enum LedgerLoadError {
     /// The key is empty or has an unknown tag.
     #[error(
-        "a record of table {tag:?} is stored, which this binary does not know: it was written by a newer one"
+        "a stored record belongs to the unknown table {tag:?}: it was written by a newer version"
     )]
     UnknownTable {
         /// The first byte of its key.

@@ -146,6 +146,102 @@ const PHRASES: &[(&str, &str)] = &[
         " was baked on Azure and can only run there",
     ),
     ("` and is barred there", "` and is blocked there"),
+    ("there is a token called `", "a token named `"),
+    (
+        "` already: revoke it first",
+        "` already exists: revoke it first",
+    ),
+    (": look at it again", ": review it and try again"),
+    (
+        ": let some work again that no longer exist",
+        ": undrain those that no longer exist",
+    ),
+    (" has no good release yet", " has no stable release yet"),
+    (
+        " for why they delete nothing",
+        " to find out why nothing is deleted",
+    ),
+    (", which was to make image ", ", which was to build image "),
+    (
+        "an image version came of it",
+        "it produced an image version",
+    ),
+    ("` shall run its version", "` is due to run its version"),
+    (
+        "a join token lives for at most ",
+        "a join token can last at most ",
+    ),
+    (
+        ", or wait until they are over",
+        ", or wait until they expire",
+    ),
+    (
+        "this join token was used already: it opens nothing any more",
+        "this join token has already been used and is no longer valid",
+    ),
+    (
+        "an administrator makes another: ",
+        "an administrator can create another: ",
+    ),
+    (
+        "this join token is not known here: it was revoked, is long over, or is another farm's",
+        "this join token is unknown: it was revoked, has expired, or belongs to another farm",
+    ),
+    (
+        ": each lets one worker in",
+        ": each token admits only one worker",
+    ),
+    (
+        "this join token was good until ",
+        "this join token was valid until ",
+    ),
+    (
+        ", which may not call itself `",
+        ", which cannot use the name `",
+    ),
+    ("` lets it in again", "` allows it to rejoin"),
+    ("a farm remembers at most ", "a farm records at most "),
+    (
+        ", and only an administrator moves it",
+        ", and only an administrator can move it",
+    ),
+    (
+        ", and only an administrator accepts another",
+        ", and only an administrator can accept another",
+    ),
+    (
+        ", a farm administrator runs `",
+        ", a farm administrator can run `",
+    ),
+    ("` makes the image again", "` rebuilds the image"),
+    (
+        " things were said about rollout ",
+        " actions were recorded for rollout ",
+    ),
+    ("` asked for this rollout, ", "` requested this rollout, "),
+    (" no longer holds: ", " is out of date: "),
+    (
+        ": its object id is no SHA-1",
+        ": its object id is not a SHA-1 hash",
+    ),
+    (
+        ": the farm was restored to what it was at ",
+        ": the farm was restored to its state at ",
+    ),
+    (" and goes on from ", " and continues from "),
+    (
+        "the place of hosted repositories has changed",
+        "the location of hosted repositories has changed",
+    ),
+    (
+        "the place of cleanup records has changed",
+        "the location of cleanup records has changed",
+    ),
+    (
+        " is still being made: wait for run ",
+        " is still being created: wait for run ",
+    ),
+    (" patterns of branches", " branch patterns"),
 ];
 
 /// Returns a stored reason or rejection in the terms of the manual.

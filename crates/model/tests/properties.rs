@@ -935,7 +935,7 @@ fn a_required_input_must_be_given() {
     let errors = pipeline::resolve(&pipeline, &BTreeMap::new()).expect_err("missing");
     assert_eq!(
         errors[0].to_string(),
-        "the input `v` is required (the version): give --var v=..."
+        "the input `v` is required (the version): pass --var v=..."
     );
 }
 

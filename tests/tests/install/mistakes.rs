@@ -59,7 +59,7 @@ pub(super) fn each_has_a_message(hosts: &Hosts) -> Result<()> {
 
     fails(
         &format!("sleep 1; {short_lived}"),
-        &["was good until", "worker-token create"],
+        &["was valid until", "worker-token create"],
     )?;
     // None of the failures has used up the token.
     hosts.on("w1", &join)?;

@@ -82,9 +82,9 @@ fn now() -> PanelRow {
             )
             .with_query("sum(oast_workers{state=\"connected\"})", "workers"),
             DashboardPanel::number(
-                "Instances not available",
+                "Unavailable instances",
                 PanelUnit::Count,
-                "Instances of all fleets that do not serve.",
+                "Instances that are not serving, across all fleets.",
             )
             .with_query(
                 "sum(oast_fleet_instances{state!=\"available\"}) or vector(0)",
@@ -116,7 +116,7 @@ fn delivery() -> PanelRow {
     row(
         "Delivery",
         vec![
-            DashboardPanel::lines("Runs per hour", PanelUnit::Count, "Runs that ended in the hour before each point, by outcome: `failed` is the recipe's fault, `errored` is the farm's.")
+            DashboardPanel::lines("Runs per hour", PanelUnit::Count, "Runs that ended in the hour before each point, by outcome: `failed` is a fault in the pipeline, and `errored` is an infrastructure fault.")
                 .with_query(per_hour("oast_runs_total", TEAM, "outcome"), "{{outcome}}"),
             DashboardPanel::lines("Failed runs per hour", PanelUnit::Count, "Runs of each pipeline that failed or errored in the hour before each point.")
                 .with_query(per_hour("oast_pipeline_runs_total", "{team=~\"$team\", pipeline=~\"$pipeline\", outcome!=\"succeeded\"}", "team, pipeline"), "{{team}} {{pipeline}}"),
@@ -131,12 +131,12 @@ fn delivery() -> PanelRow {
                 .with_query(daily_rollouts("=\"deployed\""), "{{fleet}}"),
             DashboardPanel::lines("Rollbacks per day", PanelUnit::Count, "Changes that failed or were rolled back in the day before each point.")
                 .with_query(daily_rollouts("!=\"deployed\""), "{{fleet}}"),
-            DashboardPanel::lines("Change failure rate", PanelUnit::Ratio, "Share of each fleet's changes in the day before each point that failed or were rolled back, automatically or by hand.")
+            DashboardPanel::lines("Change failure rate", PanelUnit::Ratio, "Share of each fleet's changes in the day before each point that failed or were rolled back, automatically or manually.")
                 .with_query(format!("clamp_max({} / ({} > 0), 1) or vector(0)", daily_rollouts("!=\"deployed\""), daily_rollouts("!=\"reverted\"")), "{{fleet}}"),
             DashboardPanel::lines("Time to restore", PanelUnit::Seconds, "Time from the start of a failed rollout or a manual rollback until the fleet ran its previous version, over the day before each point.")
                 .with_query(daily_quantile("0.5", "oast_rollout_duration_seconds", "{outcome=\"rolled_back\"}", "le"), "p50")
                 .with_query(daily_quantile("0.99", "oast_rollout_duration_seconds", "{outcome=\"rolled_back\"}", "le"), "p99"),
-            DashboardPanel::lines("Error budget of waiting", PanelUnit::Ratio, "Share of tasks that waited for more than a minute for a worker; 1 % is the objective.")
+            DashboardPanel::lines("Queue wait error budget", PanelUnit::Ratio, "Share of tasks that waited more than a minute for a worker; the objective is at most 1%.")
                 .with_query("oast:queue_wait_slow:ratio_rate1h", "1 h")
                 .with_query("oast:queue_wait_slow:ratio_rate6h", "6 h"),
         ],
@@ -154,7 +154,7 @@ fn service() -> PanelRow {
             )
             .with_query(rate("oast_grpc_requests_total", "", "code"), "{{code}}"),
             DashboardPanel::lines(
-                "Time to answer",
+                "Response time",
                 PanelUnit::Seconds,
                 "Time from request headers to response headers.",
             )
@@ -171,7 +171,7 @@ fn service() -> PanelRow {
             DashboardPanel::lines(
                 "Statuses and notifications per hour",
                 PanelUnit::Count,
-                "Attempts to deliver them, by result.",
+                "Delivery attempts by result.",
             )
             .with_query(
                 "sum by (result) (increase(oast_outbox_deliveries_total[1h])) or vector(0)",
@@ -180,7 +180,7 @@ fn service() -> PanelRow {
             DashboardPanel::lines(
                 "Secrets",
                 PanelUnit::Count,
-                "Members that cannot use secrets, and problems of key vaults.",
+                "Members that cannot use secrets, and key vault problems.",
             )
             .with_query("sum by (kind) (oast_secret_problems)", "{{kind}}")
             .with_query(
@@ -223,9 +223,9 @@ fn queue() -> Dashboard {
                         .with_query("sum by (priority) (oast_queue_depth)", "{{priority}}"),
                     DashboardPanel::lines("Longest wait", PanelUnit::Seconds, "Wait time of the oldest task in each priority band.")
                         .with_query("max by (priority) (oast_queue_oldest_wait_seconds)", "{{priority}}"),
-                    DashboardPanel::heat("Waits", "Queue wait of tasks at the time they were leased.")
+                    DashboardPanel::heat("Wait times", "Queue wait of tasks at the time they were leased.")
                         .with_query(rate("oast_queue_wait_seconds_bucket", "", "le"), "{{le}}"),
-                    DashboardPanel::lines("Waits of most", PanelUnit::Seconds, "99th percentile of queue wait, by priority band.")
+                    DashboardPanel::lines("Wait time (p99)", PanelUnit::Seconds, "99th percentile of queue wait, by priority band.")
                         .with_query("histogram_quantile(0.99, sum by (le, priority) (rate(oast_queue_wait_seconds_bucket[$__rate_interval])))", "{{priority}}"),
                 ],
             ),
@@ -246,26 +246,26 @@ fn bakes() -> Dashboard {
     Dashboard {
         uid: "oast-bakes",
         title: "Oast / Bakes",
-        help: "What bakes cost and what the cache saves.",
+        help: "Bake durations and cache usage.",
         by_team: false,
         rows: vec![
             row(
                 "Steps",
                 vec![
-                    DashboardPanel::lines("Steps per hour", PanelUnit::Count, "Steps of bakes by result; `cached` was not run again.")
+                    DashboardPanel::lines("Steps per hour", PanelUnit::Count, "Bake steps by result; `cached` steps were not executed.")
                         .with_query(per_hour("oast_bake_steps_total", "", "result"), "{{result}}"),
-                    DashboardPanel::lines("Cached", PanelUnit::Ratio, "Share of steps served from the cache.")
+                    DashboardPanel::lines("Cache hit rate", PanelUnit::Ratio, "Share of steps served from the cache.")
                         .with_query("sum(rate(oast_bake_steps_total{result=\"cached\"}[$__rate_interval])) / sum(rate(oast_bake_steps_total[$__rate_interval]))", "cached"),
-                    DashboardPanel::lines("Time of a step", PanelUnit::Seconds, "Median duration of executed steps, by kind.")
+                    DashboardPanel::lines("Step duration", PanelUnit::Seconds, "Median duration of executed steps, by kind.")
                         .with_query("histogram_quantile(0.5, sum by (le, kind) (rate(oast_bake_step_duration_seconds_bucket[$__rate_interval])))", "{{kind}}"),
-                    DashboardPanel::lines("Time of a task", PanelUnit::Seconds, "99th percentile of attempt duration, by task kind.")
+                    DashboardPanel::lines("Task duration", PanelUnit::Seconds, "99th percentile of attempt duration, by task kind.")
                         .with_query("histogram_quantile(0.99, sum by (le, kind) (rate(oast_task_duration_seconds_bucket[$__rate_interval])))", "{{kind}}"),
                 ],
             ),
             row(
-                "Caches of the workers",
+                "Worker caches",
                 vec![
-                    DashboardPanel::lines("Kept", PanelUnit::Bytes, "Bytes of unpacked layers and of disks that a worker keeps.")
+                    DashboardPanel::lines("Cache size", PanelUnit::Bytes, "Bytes of unpacked layers and of disks that a worker keeps.")
                         .with_query("sum by (instance, kind) (oast_worker_cache_bytes)", "{{instance}} {{kind}}"),
                     DashboardPanel::lines("Evictions per hour", PanelUnit::Count, "Layers and disks evicted from a worker's cache. Enlarge the cache if evicted entries are needed again.")
                         .with_query(per_hour("oast_worker_cache_evicted_total", "", "instance, kind"), "{{instance}} {{kind}}"),
@@ -289,9 +289,9 @@ fn rollouts() -> Dashboard {
                         .with_query("max by (fleet, state) (oast_fleet_status{team=~\"$team\", fleet=~\"$fleet\"})", "{{fleet}}: {{state}}"),
                     DashboardPanel::lines("In service", PanelUnit::Ratio, "Serving instances of each fleet, as a share of its declared size.")
                         .with_query("sum by (fleet) (oast_fleet_serving_instances{team=~\"$team\", fleet=~\"$fleet\"}) / sum by (fleet) (oast_fleet_desired_instances{team=~\"$team\", fleet=~\"$fleet\"})", "{{fleet}}"),
-                    DashboardPanel::lines("Instances", PanelUnit::Count, "Instances by state, as their provider shows them.")
+                    DashboardPanel::lines("Instances", PanelUnit::Count, "Instances by state, as reported by their provider.")
                         .with_query("sum by (state) (oast_fleet_instances{team=~\"$team\"})", "{{state}}"),
-                    DashboardPanel::lines("Age of images", PanelUnit::Seconds, "Age of the oldest version that a fleet of a team should run.")
+                    DashboardPanel::lines("Image age", PanelUnit::Seconds, "Age of the oldest version that a fleet of a team should run.")
                         .with_query("max by (team) (oast_fleet_image_age_seconds{team=~\"$team\"})", "{{team}}"),
                 ],
             ),
@@ -324,10 +324,11 @@ fn rollouts() -> Dashboard {
                         .with_query("sum by (state) (oast_rollout_status{team=~\"$team\", fleet=~\"$fleet\"}) or vector(0)", "{{state}}"),
                     DashboardPanel::lines("Ended per hour", PanelUnit::Count, "Rollouts that ended in the hour before each point; `reverted` is a manual rollback.")
                         .with_query(per_hour("oast_fleet_rollouts_total", FLEET, "fleet, outcome"), "{{fleet}} {{outcome}}"),
-                    DashboardPanel::lines("Time", PanelUnit::Seconds, "Median rollout duration over the day before each point, by outcome.")
+                    DashboardPanel::lines("Duration", PanelUnit::Seconds, "Median rollout duration over the day before each point, by outcome.")
                         .with_query(daily_quantile("0.5", "oast_rollout_duration_seconds", "", "le, outcome"), "{{outcome}}"),
-                    DashboardPanel::lines("Failed gates per hour", PanelUnit::Count, "Gate evaluations that failed (`shut`) or had no result (`unknown`) in the hour before each point.")
-                        .with_query(per_hour("oast_gate_evaluations_total", "{result!=\"open\"}", "result"), "{{result}}"),
+                    DashboardPanel::lines("Failed gates per hour", PanelUnit::Count, "Gate evaluations that failed or had no result in the hour before each point.")
+                        .with_query(per_hour("oast_gate_evaluations_total", "{result=\"shut\"}", "result"), "failed")
+                        .with_query(per_hour("oast_gate_evaluations_total", "{result=\"unknown\"}", "result"), "no result"),
                 ],
             ),
         ],
@@ -348,7 +349,7 @@ fn teams() -> Dashboard {
         by_team: true,
         rows: vec![
             row(
-                "Usage in this month and the last",
+                "Usage this month and last month",
                 vec![
                     DashboardPanel::lines("Slot time", PanelUnit::Seconds, "Time for which workers held the team's tasks.")
                         .with_query(by_month("oast_team_slot_seconds"), MONTHLY),
@@ -356,7 +357,7 @@ fn teams() -> Dashboard {
                         .with_query(by_month("oast_team_bake_vm_seconds"), MONTHLY),
                     DashboardPanel::lines("Instance time", PanelUnit::Seconds, "Sizes of the team's fleets, summed over time.")
                         .with_query(by_month("oast_team_instance_seconds"), MONTHLY),
-                    DashboardPanel::lines("Stored", PanelUnit::Bytes, "Peak sum of the disk sizes of the team's image versions.")
+                    DashboardPanel::lines("Storage", PanelUnit::Bytes, "Peak sum of the disk sizes of the team's image versions.")
                         .with_query(by_month("oast_team_stored_bytes"), MONTHLY),
                     DashboardPanel::lines("Gallery versions", PanelUnit::Count, "Peak number of the team's versions in Azure galleries.")
                         .with_query(by_month("oast_team_gallery_versions"), MONTHLY),
@@ -365,7 +366,7 @@ fn teams() -> Dashboard {
             row(
                 "Limits",
                 vec![
-                    DashboardPanel::lines("Quotas", PanelUnit::Ratio, "Used share of each quota of instances or storage. 0 if no team has one.")
+                    DashboardPanel::lines("Quotas", PanelUnit::Ratio, "Share of each instance or storage quota in use. 0 if no team has one.")
                         .with_query(format!("max by (team, resource) (oast_team_quota_used{TEAM} / (oast_team_quota_limit{TEAM} > 0)) or vector(0)"), "{{team}} {{resource}}"),
                     DashboardPanel::lines("Unplaceable tasks", PanelUnit::Count, "Ready tasks with a placement that no connected worker meets.")
                         .with_query(format!("max by (team) (oast_tasks_unplaceable{TEAM})"), "{{team}}"),
@@ -388,7 +389,7 @@ fn workers() -> Dashboard {
     Dashboard {
         uid: "oast-workers",
         title: "Oast / Workers and processes",
-        help: "Whether there are enough workers, and what each process uses.",
+        help: "Worker capacity and the resource usage of each process.",
         by_team: false,
         rows: vec![
             row(
@@ -403,13 +404,13 @@ fn workers() -> Dashboard {
             row(
                 "Processes",
                 vec![
-                    DashboardPanel::lines("Processor", PanelUnit::Ratio, "Cores that each process uses.")
+                    DashboardPanel::lines("CPU", PanelUnit::Ratio, "Cores that each process uses.")
                         .with_query("rate(process_cpu_seconds_total[$__rate_interval])", "{{instance}}"),
                     DashboardPanel::lines("Memory", PanelUnit::Bytes, "Resident memory.")
                         .with_query("process_resident_memory_bytes", "{{instance}}"),
-                    DashboardPanel::lines("Open files", PanelUnit::Ratio, "Share of the file descriptors that a process may open.")
+                    DashboardPanel::lines("Open files", PanelUnit::Ratio, "Open file descriptors, as a share of each process's limit.")
                         .with_query("process_open_fds / process_max_fds", "{{instance}}"),
-                    DashboardPanel::lines("Started", PanelUnit::Time, "When each process was started last.")
+                    DashboardPanel::lines("Started", PanelUnit::Time, "When each process was last started.")
                         .with_query("process_start_time_seconds * 1000", "{{instance}}"),
                     DashboardPanel::lines("Connections", PanelUnit::Count, "Open connections of each process.")
                         .with_query("oast_http_connections", "{{instance}}"),
@@ -429,16 +430,16 @@ fn cluster() -> Dashboard {
         by_team: false,
         rows: vec![
             row(
-                "Group",
+                "Consensus",
                 vec![
                     DashboardPanel::number("Leader", PanelUnit::Count, "Member id of the leader.")
                         .with_query("max(oast_raft_leader)", "member"),
-                    DashboardPanel::number("Term", PanelUnit::Count, "Rises with every election.").with_query("max(oast_raft_term)", "term"),
+                    DashboardPanel::number("Term", PanelUnit::Count, "The Raft term, which increases with every election.").with_query("max(oast_raft_term)", "term"),
                     DashboardPanel::number("Voters", PanelUnit::Count, "Members that vote.")
                         .with_query("max(oast_raft_members{role=\"voter\"})", "voters"),
-                    DashboardPanel::number("Silent members", PanelUnit::Count, "Members that the leader has not heard from.")
+                    DashboardPanel::number("Unreachable members", PanelUnit::Count, "Members that the leader has not heard from.")
                         .with_query("count(min by (member) (oast_raft_peer_answers) == 0) or vector(0)", "members"),
-                    DashboardPanel::number("Different states", PanelUnit::Count, "Comparisons of the members' states that differed in the last day. Anything but 0 is a bug or a broken machine.")
+                    DashboardPanel::number("State mismatches", PanelUnit::Count, "Comparisons of the members' states that differed in the last day. Any value above 0 indicates a bug or faulty hardware.")
                         .with_query("sum(increase(oast_raft_digest_checks_total{result=\"different\"}[1d])) or vector(0)", "differed"),
                     DashboardPanel::number("Last backup", PanelUnit::Time, "Time of the last complete backup, or of the last snapshot if the farm has none.")
                         .with_query("(max(oast_complete_backup_timestamp_seconds) > 0 or max(oast_backup_timestamp_seconds)) * 1000 or vector(0)", "backup"),
@@ -447,35 +448,35 @@ fn cluster() -> Dashboard {
             row(
                 "Log",
                 vec![
-                    DashboardPanel::lines("Entries", PanelUnit::PerSecond, "Entries of the log that were proposed and applied.")
+                    DashboardPanel::lines("Entries", PanelUnit::PerSecond, "Log entries that were proposed and applied.")
                         .with_query(rate("oast_raft_entries_total", "", "instance, step"), "{{instance}} {{step}}"),
                     DashboardPanel::lines("Proposals", PanelUnit::PerSecond, "Proposals by outcome.")
                         .with_query(rate("oast_raft_proposals_total", "", "outcome"), "{{outcome}}"),
-                    DashboardPanel::lines("Syncs of the log", PanelUnit::Seconds, "Time to make a batch of entries durable: what every write waits for.")
+                    DashboardPanel::lines("Log sync latency", PanelUnit::Seconds, "Time to make a batch of entries durable. Every write waits for this.")
                         .quantiles("oast_raft_fsync_duration_seconds", ""),
-                    DashboardPanel::lines("Applying", PanelUnit::Seconds, "Time to apply a batch of entries.")
+                    DashboardPanel::lines("Apply latency", PanelUnit::Seconds, "Time to apply a batch of entries.")
                         .quantiles("oast_raft_apply_duration_seconds", ""),
-                    DashboardPanel::lines("Behind the leader", PanelUnit::Count, "Replication lag of each member, in log entries.")
+                    DashboardPanel::lines("Replication lag", PanelUnit::Count, "Replication lag of each member, in log entries.")
                         .with_query("max by (member) (oast_raft_peer_lag_entries)", "{{member}}"),
-                    DashboardPanel::lines("Leader changes per hour", PanelUnit::Count, "Changes of leader that members saw.")
+                    DashboardPanel::lines("Leader changes per hour", PanelUnit::Count, "Leader changes that members observed.")
                         .with_query("max(increase(oast_raft_leader_changes_total[1h]))", "changes"),
                 ],
             ),
             row(
                 "Network and disk",
                 vec![
-                    DashboardPanel::lines("Messages", PanelUnit::PerSecond, "Messages among members; dropped ones are sent again.")
+                    DashboardPanel::lines("Messages", PanelUnit::PerSecond, "Messages between members; dropped messages are resent.")
                         .with_query(rate("oast_raft_messages_total", "", "direction"), "{{direction}}"),
-                    DashboardPanel::lines("Snapshots", PanelUnit::BytesPerSecond, "Bytes of snapshots among members.")
+                    DashboardPanel::lines("Snapshots", PanelUnit::BytesPerSecond, "Snapshot bytes transferred between members.")
                         .with_query(rate("oast_raft_snapshot_transfer_bytes_total", "", "direction"), "{{direction}}"),
-                    DashboardPanel::lines("Room", PanelUnit::Bytes, "Disk space available to each member, and in the shared folders.")
+                    DashboardPanel::lines("Free disk space", PanelUnit::Bytes, "Disk space available to each member, and in the shared folders.")
                         .with_query("oast_disk_free_bytes", "{{instance}}")
                         .with_query("min by (folder) (oast_store_free_bytes)", "shared {{folder}}"),
                     DashboardPanel::lines("Storage account", PanelUnit::PerSecond, "Requests to the storage account, by outcome. 0 on a farm with a shared folder.")
                         .with_query("sum by (outcome) (rate(oast_store_requests_total[$__rate_interval])) or vector(0)", "{{outcome}}"),
                     DashboardPanel::lines("Export delay", PanelUnit::Seconds, "How long the oldest record has waited for its export. 0 on a farm without one.")
                         .with_query("max by (destination) (oast_export_delay_seconds) or vector(0)", "{{destination}}"),
-                    DashboardPanel::lines("Clocks", PanelUnit::Seconds, "Difference of each member's clock from that of most voters.")
+                    DashboardPanel::lines("Clock skew", PanelUnit::Seconds, "Offset of each member's clock from that of a majority of the voters.")
                         .with_query("abs(oast_raft_clock_skew_seconds)", "{{instance}}"),
                 ],
             ),
@@ -498,19 +499,15 @@ fn azure() -> Dashboard {
                         "{{operation}}",
                     ),
                 DashboardPanel::lines(
-                    "Answers",
+                    "Responses",
                     PanelUnit::PerSecond,
                     "Responses by HTTP status; 429 means throttled and `none` means no response.",
                 )
                 .with_query(rate("oast_azure_requests_total", "", "code"), "{{code}}"),
+                DashboardPanel::lines("Response time", PanelUnit::Seconds, "Latency of API calls.")
+                    .quantiles("oast_azure_request_duration_seconds", ""),
                 DashboardPanel::lines(
-                    "Time to answer",
-                    PanelUnit::Seconds,
-                    "Latency of API calls.",
-                )
-                .quantiles("oast_azure_request_duration_seconds", ""),
-                DashboardPanel::lines(
-                    "Left of the limits",
+                    "Remaining API calls",
                     PanelUnit::Count,
                     "Lowest number of remaining calls that Azure last reported to any worker.",
                 )

@@ -185,7 +185,7 @@ function search() {
 }
 
 function tell() {
-  found.textContent = find.value ? (matches.length ? `${match + 1} of ${matches.length}` : "none") : "";
+  found.textContent = find.value ? (matches.length ? `${match + 1} of ${matches.length}` : "no matches") : "";
   if (match >= 0) goTo(matches[match]);
   else draw();
 }

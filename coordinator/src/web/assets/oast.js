@@ -156,7 +156,7 @@ document.addEventListener("click", (event) => {
   event.preventDefault();
   opening += 1;
   panel.querySelector("a").href = link.href;
-  panel.lastElementChild.replaceChildren("Loading …");
+  panel.lastElementChild.replaceChildren("Loading…");
   panel.showModal();
   fillPanel(link.href, opening);
 });

@@ -92,14 +92,16 @@ impl FleetRouter {
             };
             let found = match self.find_set(&cloud_set(fleet, set), azure.adopt).await {
                 Ok(None) if azure.adopt => {
-                    let problem =
-                        format!("set {} is not checked, because it is not adopted", set.name);
+                    let problem = format!(
+                        "set {} was not checked, because it is not adopted",
+                        set.name
+                    );
                     findings.push(FleetFinding::warning(problem, "run `oast fleet adopt`"));
                     continue;
                 }
                 Ok(found) => found,
                 Err(error) => {
-                    let problem = format!("set {} is not checked ({error})", set.name);
+                    let problem = format!("set {} was not checked ({error})", set.name);
                     findings.push(FleetFinding::warning(problem, "run `oast doctor --azure`"));
                     continue;
                 }

@@ -96,7 +96,7 @@ impl PublishJob<'_> {
             true => self.ensure_image(&self.disk, traits, None).await?,
             false => self.source_id(),
         };
-        self.log_line("create the full replica; Azure takes six to thirteen minutes");
+        self.log_line("create the full replica; this takes Azure 6 to 13 minutes");
         Ok(source)
     }
 

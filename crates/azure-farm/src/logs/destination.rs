@@ -59,7 +59,7 @@ impl LogTables {
         match problem.status {
             // The other streams must go on, and what runs now is recorded again later.
             Some(400 | 404) if stream == INSTANCES => {
-                warn!(%stream, error = %reason, "The rule refuses instance records; deploy the current template to add their stream.");
+                warn!(%stream, error = %reason, "The data collection rule rejects instance records; deploy the current template to add their stream.");
                 self.instances_refused.store(true, Ordering::Relaxed);
                 SendOutcome::Accepted
             }

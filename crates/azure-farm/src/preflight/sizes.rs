@@ -37,7 +37,7 @@ pub(super) fn image_problem(planned: &PlannedResources<'_>) -> Option<String> {
         _ => {
             let (wanted, needed) = (vm.os_disk.disk_size_gb?, image.size_gb?);
             (u64::from(wanted) < needed)
-                .then(|| format!("the image has {needed} GiB: raise `{key}.osDisk.diskSizeGB`"))
+                .then(|| format!("the image needs {needed} GiB: raise `{key}.osDisk.diskSizeGB`"))
         }
     }
 }

@@ -91,8 +91,9 @@ impl ReadinessChecks {
     pub(crate) async fn access(&self, needed: &NeededAccess) -> Vec<FleetFinding> {
         let mut findings = Vec::new();
         for (scope, (key, actions)) in &needed.0 {
-            let fix =
-                format!("assign the workers' role of the current template there, or change {key}");
+            let fix = format!(
+                "assign the worker role from the current template at that scope, or change {key}"
+            );
             match self.missing_actions(scope, actions).await {
                 Ok(missing) if missing.is_empty() => {}
                 Ok(missing) => {

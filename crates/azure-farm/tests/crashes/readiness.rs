@@ -381,7 +381,7 @@ async fn what_a_worker_may_not_read_gives_warnings_only() {
         panic!("{findings:?}")
     };
     assert!(
-        !subnet.blocks && subnet.problem.contains("subnets/default is not checked"),
+        !subnet.blocks && subnet.problem.contains("subnets/default was not checked"),
         "{subnet}"
     );
     assert!(!quota.blocks && quota.fix.contains("Reader"), "{quota}");

@@ -123,7 +123,7 @@ pub(super) async fn list(
             return Ok((normalize_spans(found), size));
         }
     }
-    Err(unreadable("a page list that does not end"))
+    Err(unreadable("an endless page list"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.

@@ -90,7 +90,7 @@ pub enum UploadError {
         problem: AzureError,
     },
     /// Pages are missing after all writes.
-    #[error("the blob lacks the bytes from {from} to {until}, which were sent")]
+    #[error("the blob is missing the uploaded bytes from {from} to {until}")]
     Missing {
         /// The start offset, inclusive.
         from: u64,

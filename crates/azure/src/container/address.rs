@@ -16,7 +16,8 @@ pub enum ContainerUrlError {
     Form,
     /// It holds what may be a secret.
     #[error(
-        "the URL has a query or a user: remove it, and put a signature into `store_azure.sas_file`"
+        "the URL has a query or a user: remove it, and put the signature in \
+         `store_azure.sas_file`"
     )]
     Secret,
     /// It does not use TLS.

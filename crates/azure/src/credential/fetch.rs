@@ -96,7 +96,7 @@ struct TokenService {
 
 const METADATA: TokenService = TokenService {
     name: "the metadata service",
-    refused: "Assign a managed identity to the VM, or specify the one that it has",
+    refused: "Assign a managed identity to the VM, or specify one that is already assigned",
     unreachable: "Managed identities work only on Azure VMs; elsewhere use workload-identity or client-secret",
 };
 

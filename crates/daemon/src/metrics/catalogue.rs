@@ -107,20 +107,20 @@ catalogue! {
     ProcessMaxFds = Gauge, "process_max_fds", [],
         "Maximum number of open file descriptors.";
     TasksLive = Gauge, "oast_process_tasks", [],
-        "Named tasks that are alive.";
+        "Named tasks that are running.";
     SeriesDropped = Counter, "oast_metrics_overflow_total", ["metric"],
         "Updates counted under the label value \"other\" because a metric had too many label values.";
 
     HttpConnections = Gauge, "oast_http_connections", [],
         "Open connections on the process's port.";
     HttpRequests = Counter, "oast_http_requests_total", ["kind", "code"],
-        "Requests answered, by kind (grpc, page) and HTTP status class.";
+        "Requests served, by kind (grpc, page) and HTTP status class.";
     HttpRequestSeconds = Histogram(FAST), "oast_http_request_duration_seconds", ["kind"],
         "Time from request headers to response headers.";
     PageSeconds = Histogram(FAST), "oast_page_duration_seconds", ["route"],
         "Time to answer a request for a web page, by route. The deployment board is /.";
     GrpcRequests = Counter, "oast_grpc_requests_total", ["method", "code"],
-        "gRPC calls that ended, by method and status code.";
+        "Completed gRPC calls, by method and status code.";
     HttpAcceptErrors = Counter, "oast_http_accept_errors_total", [],
         "Connections that could not be accepted, for example for lack of file descriptors.";
 
@@ -136,9 +136,9 @@ catalogue! {
     TlsCertificateExpiry = Gauge, "oast_tls_certificate_expiry_timestamp_seconds", ["certificate"],
         "Certificate expiry time since the Unix epoch in seconds (identity, issuer, authority, people).";
     TlsHandshakes = Counter, "oast_tls_handshakes_total", ["kind"],
-        "TLS handshakes that this process answered, by kind (full, resumed).";
+        "Inbound TLS handshakes, by kind (full, resumed).";
     TlsHandshakeFailures = Counter, "oast_tls_handshake_failures_total", ["reason"],
-        "TLS handshakes that this process answered and that failed, by reason (expired, unknown_authority, other_farm, no_tls, ...).";
+        "Failed inbound TLS handshakes, by reason (expired, unknown_authority, other_farm, no_tls, ...).";
     TlsRenewals = Counter, "oast_tls_renewals_total", ["outcome"],
         "Renewals of the process's own certificate by outcome (renewed, failed).";
 
@@ -155,7 +155,7 @@ catalogue! {
     RaftLeader = Gauge, "oast_raft_leader", [],
         "Member id of the leader, 0 if unknown.";
     RaftLeaderChanges = Counter, "oast_raft_leader_changes_total", [],
-        "Changes of leader this member has seen.";
+        "Leader changes that this member observed.";
     RaftElectionsWon = Counter, "oast_raft_elections_won_total", [],
         "Times that this member became leader.";
     RaftMembers = Gauge, "oast_raft_members", ["role"],
@@ -169,7 +169,7 @@ catalogue! {
     RaftEntries = Counter, "oast_raft_entries_total", ["step"],
         "Log entries by stage (proposed, applied).";
     RaftMessages = Counter, "oast_raft_messages_total", ["direction"],
-        "Messages among members (sent, received, dropped).";
+        "Messages between members (sent, received, dropped).";
     RaftRefused = Counter, "oast_raft_batches_refused_total", [],
         "Message batches rejected because the sender is not a member.";
     RaftFsyncSeconds = Histogram(FAST), "oast_raft_fsync_duration_seconds", [],
@@ -179,7 +179,7 @@ catalogue! {
     RaftTurnSeconds = Histogram(FAST), "oast_raft_turn_duration_seconds", [],
         "Time to process all pending Raft rounds: persist, send, apply.";
     RaftSnapshots = Counter, "oast_raft_snapshots_total", ["direction", "outcome"],
-        "Snapshots made and received, by outcome (good, failed, resumed).";
+        "Snapshots created and received, by outcome (good, failed, resumed).";
     RaftSnapshotTransfer = Counter, "oast_raft_snapshot_transfer_bytes_total", ["direction"],
         "Bytes of snapshot files sent to and received from members.";
     RaftSnapshotBytes = Gauge, "oast_raft_snapshot_bytes", [],
@@ -198,7 +198,7 @@ catalogue! {
     StoreFreeBytes = Gauge, "oast_store_free_bytes", ["folder"],
         "Bytes available on the file system of a shared folder (store or git), at its last check.";
     StorePlacement = Gauge, "oast_store_placement", ["state"],
-        "1 for where this member has the store (folder, checking, copying, switching or account), else 0.";
+        "1 for the current location of this member's store (folder, checking, copying, switching or account), else 0.";
     StoreMigrationRemainingBytes = Gauge, "oast_store_migration_remaining_bytes", [],
         "Bytes that the store's migration has yet to copy and verify. 0 except on the leader.";
     StoreFault = Gauge, "oast_store_fault", ["folder", "fault"],
@@ -208,7 +208,7 @@ catalogue! {
     StoreRequestSeconds = Histogram(FAST), "oast_store_request_duration_seconds", ["operation"],
         "Latency of requests to the storage account.";
     StoreFailures = Counter, "oast_store_failures_total", [],
-        "Requests to the storage account that were unreachable, denied, full or failed. Each makes a member check the account.";
+        "Requests to the storage account that were unreachable, denied, full or failed. Each triggers a check of the account.";
 
     BackupTime = Gauge, "oast_backup_timestamp_seconds", [],
         "Time when this member last served a snapshot or a complete backup, since the Unix epoch in seconds.";
@@ -222,7 +222,7 @@ catalogue! {
     TeamMembers = Gauge, "oast_team_members", ["team", "role"],
         "Users and groups that each team lists, by role (viewer, operator, admin).";
     Reorganizations = Counter, "oast_reorganizations_total", ["kind"],
-        "Renames of teams and moves between them that this member accepted, by kind (rename, move).";
+        "Team renames and moves between teams that this member accepted, by kind (rename, move).";
 
     RunsTotal = Counter, "oast_runs_total", ["team", "outcome"],
         "Finished runs by outcome (succeeded, failed, errored, cancelled, skipped).";
@@ -245,9 +245,9 @@ catalogue! {
     LeasesTotal = Counter, "oast_leases_total", ["event"],
         "Leases that the leader granted or expired (granted, expired).";
     StaleTokens = Counter, "oast_stale_tokens_total", [],
-        "Reports refused because their fencing token was not the current one.";
+        "Reports rejected because their fencing token was not the current one.";
     Workers = Gauge, "oast_workers", ["state"],
-        "Workers as the leader sees them, by state (connected).";
+        "Workers registered with the leader, by state (connected).";
     WorkerSlots = Gauge, "oast_worker_slots", ["state"],
         "Task slots of this worker by state (busy, free).";
 
@@ -264,7 +264,7 @@ catalogue! {
     WorkerStoreBytes = Counter, "oast_worker_store_bytes_total", ["route"],
         "Bytes of artifacts that this worker transferred, by route (from_members, to_members, from_nearby, to_nearby).";
     WorkerStoreRetries = Counter, "oast_worker_store_retries_total", [],
-        "Calls to the members' store that this worker repeated.";
+        "Calls to the members' store that this worker retried.";
     WorkerNearbyReads = Counter, "oast_worker_nearby_reads_total", ["result"],
         "Chunks that this worker expected from a nearby worker, by result (hit, absent, unreachable, damaged).";
     RegistryBytesTotal = Counter, "oast_registry_layer_bytes_total", ["source"],
@@ -327,7 +327,7 @@ catalogue! {
     RolloutsOpen = Gauge, "oast_rollouts_open", ["phase"],
         "Rollouts that have not ended, by phase.";
     FleetInstances = Gauge, "oast_fleet_instances", ["team", "state"],
-        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as their provider shows them; unknown while it does not respond.";
+        "Instances of a team's fleets by state (available, drained, unhealthy, creating, stopped, failed, missing), as reported by their provider; unknown while it does not respond.";
     FleetLogAgents = Gauge, "oast_fleet_log_agents", ["team", "state"],
         "Instances of a team's fleets with `azure.logs`, by the state of their agent (installing, ready, failed).";
     FleetImageAge = Gauge, "oast_fleet_image_age_seconds", ["team"],
@@ -341,7 +341,7 @@ catalogue! {
     GuestConnections = Counter, "oast_guest_connections_total", ["result"],
         "A worker's connections to guest daemons, by result (ok, no_ticket, unreachable, unproven, refused).";
     GuestStreams = Gauge, "oast_guest_streams", ["state"],
-        "Instances whose guest daemon a worker follows, by state (connected, disconnected).";
+        "Instances whose guest daemon a worker monitors, by state (connected, disconnected).";
     InstanceEvidence = Counter, "oast_instance_evidence_total", ["outcome"],
         "Failed instances by the evidence that this worker collected (complete, partial, skipped).";
     DiagnosisCalls = Counter, "oast_diagnosis_calls_total", ["kind", "outcome"],
@@ -359,7 +359,7 @@ catalogue! {
     TeamBakeVmSeconds = Gauge, "oast_team_bake_vm_seconds", ["team", "month"],
         "Total duration of a team's bakes on Azure VMs, in the current and the previous month.";
     TeamInstanceSeconds = Gauge, "oast_team_instance_seconds", ["team", "month"],
-        "Sizes of a team's fleets summed over time, in the current and the previous month.";
+        "Total instance time of a team's fleets, in the current and the previous month.";
     TeamQuotaUsed = Gauge, "oast_team_quota_used", ["team", "resource"],
         "Current use of a team's quota, by resource (instances, or storage in bytes).";
     TeamQuotaLimit = Gauge, "oast_team_quota_limit", ["team", "resource"],
@@ -383,7 +383,7 @@ catalogue! {
     GitCacheBytes = Gauge, "oast_git_cache_bytes", [],
         "Bytes of Git packs in this member's cache.";
     GitPacksMax = Gauge, "oast_git_packs_max", [],
-        "Packs of the hosted repository that has the most. The leader merges them above 16.";
+        "Highest number of packs in any hosted repository. The leader merges them when there are more than 16.";
     GitCompactions = Counter, "oast_git_compactions_total", ["result"],
         "Merges of a hosted repository's packs, by result (done, errored).";
     WebhooksTotal = Counter, "oast_webhook_deliveries_total", ["result"],
@@ -395,11 +395,11 @@ catalogue! {
     DeliveryProblems = Gauge, "oast_outbox_problems", ["team", "kind"],
         "Repositories and notification rules whose last delivery failed.";
     ExportRequests = Counter, "oast_export_requests_total", ["destination", "result"],
-        "Requests with the farm's records to Log Analytics or a trace collector, by result (accepted, failed, rejected).";
+        "Requests that export the farm's records to Log Analytics or a trace collector, by result (accepted, failed, rejected).";
     ExportDelay = Gauge, "oast_export_delay_seconds", ["destination"],
         "How long the oldest finished run, rollout or audit record has waited for its export.";
     ExportLosses = Gauge, "oast_export_losses", ["destination", "cause"],
-        "What an export has lost since its start, by cause (pruned, rejected, unreadable, gap).";
+        "Losses of an export since it started, by cause (pruned, rejected, unreadable, gap).";
     SecretProblems = Gauge, "oast_secret_problems", ["kind"],
         "1 while this member cannot use secrets or sign, by cause (encryption_key, files).";
     VaultProblems = Gauge, "oast_key_vault_problems", ["team", "kind"],

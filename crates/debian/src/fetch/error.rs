@@ -23,7 +23,7 @@ pub enum FetchError {
     #[error("fetch {}: it exceeds the limit of {limit} bytes", redact(.url))]
     TooLong { url: String, limit: u64 },
     #[error(
-        "fetch {}: its SHA-256 is {found}, but the signed index says {expected}; the mirror is \
+        "fetch {}: its SHA-256 is {found}, but the signed index lists {expected}; the mirror is \
          being updated or serves a damaged file", redact(.url)
     )]
     Mismatch {

@@ -120,7 +120,7 @@ pub enum DiskError {
     )]
     BootPartition { need: u64, have: u64 },
     #[error(
-        "/{path} is on a partition of its own, which is mounted on /{folder}: a step can change only the root partition of a base disk"
+        "/{path} is on a separate partition, mounted on /{folder}: a step can change only the root partition of a base disk"
     )]
     Apart { path: String, folder: String },
     #[error(

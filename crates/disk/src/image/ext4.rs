@@ -51,7 +51,7 @@ pub enum Ext4Error {
     Full { mib: u64 },
     #[error("{path:?} cannot be written to a disk: its line would be too long for debugfs")]
     TooLong { path: String },
-    #[error("debugfs could not make a change: {said}")]
+    #[error("debugfs could not apply a change: {said}")]
     Script { said: String },
     #[error("write the script")]
     Write(#[source] std::io::Error),

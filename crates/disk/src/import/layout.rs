@@ -178,7 +178,7 @@ pub(super) fn unpack_blob(
     io::copy(&mut hashed, &mut io::sink()).map_err(LayoutError::Read)?;
     let found = hex(&hashed.hasher.finalize());
     if found != content {
-        let why = format!("has the content sha256:{found}");
+        let why = format!("has the content digest sha256:{found}");
         let name = format!("layer sha256:{content}");
         return Err(LayoutError::Part { name, why }.into());
     }
@@ -288,7 +288,7 @@ impl OciParts {
         if !digest.ends_with(&found) {
             return Err(invalid_part(
                 &name,
-                format!("has the content sha256:{found}"),
+                format!("has the content digest sha256:{found}"),
             ));
         }
         let read = serde_json::from_slice(&bytes);
@@ -355,7 +355,7 @@ impl OciParts {
         let contents = &config.rootfs.diff_ids;
         if contents.len() != files.len() || files.len() > LAYERS_MAX || contents.is_empty() {
             let why = format!(
-                "lists {} contents for {} layers; expected 1 to {LAYERS_MAX} layers, each with one content",
+                "lists {} content digests for {} layers; expected 1 to {LAYERS_MAX} layers with one digest each",
                 contents.len(),
                 files.len()
             );

@@ -430,10 +430,10 @@ fn every_part_of_an_image_is_what_its_digest_says() {
     };
     for part in ["manifest", "config"] {
         let said = spoiled(part, space);
-        assert!(said.contains("has the content sha256:"), "{said}");
+        assert!(said.contains("has the content digest sha256:"), "{said}");
     }
     let said = spoiled("layer", |_| gzip(&archive(&[file("etc/x", "2")])));
-    assert!(said.contains("has the content sha256:"), "{said}");
+    assert!(said.contains("has the content digest sha256:"), "{said}");
     let said = spoiled("index", |_| b"{\"manifests\":[]}".to_vec());
     assert!(said.contains("not linux/amd64"), "{said}");
     let said = spoiled("index", |_| b"nonsense".to_vec());

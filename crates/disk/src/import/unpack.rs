@@ -586,7 +586,7 @@ fn attributes<R: Read>(
         };
         let known = u32::try_from(id).ok().filter(|id| *id <= highest);
         known.ok_or_else(|| {
-            let why = format!("belongs to {what} {id}; this worker has ids up to {highest}");
+            let why = format!("belongs to {what} {id}; this worker supports IDs up to {highest}");
             refused(path, why)
         })
     };

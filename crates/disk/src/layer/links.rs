@@ -388,7 +388,7 @@ impl LinkedFiles {
 
 fn stamp(path: &Utf8Path) -> Result<InodeStamp, LayerUnpackError> {
     let metadata = path.symlink_metadata();
-    let metadata = metadata.map_err(|err| io_error("look at", path, err))?;
+    let metadata = metadata.map_err(|err| io_error("read the metadata of", path, err))?;
     Ok(InodeStamp::of(&metadata))
 }
 

@@ -234,7 +234,7 @@ impl PackWalk<'_> {
             self.folder.join(&path)
         };
         let metadata = fs::symlink_metadata(&on_disk).map_err(|err| PackError::Io {
-            action: "look at",
+            action: "read the metadata of",
             path: on_disk.clone(),
             err,
         })?;

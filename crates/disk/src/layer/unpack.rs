@@ -41,7 +41,7 @@ pub enum LayerUnpackError {
     Index(#[from] LayerIndexError),
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("unpack a layer whole")]
+    #[error("unpack a complete layer")]
     Damaged(#[from] LayerDamage),
     #[error("the layer is no longer needed")]
     Stopped,

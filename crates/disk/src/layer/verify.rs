@@ -106,7 +106,7 @@ fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<St
         _ => None,
     };
     if let Some(size) = size.filter(|size| *size != found.len()) {
-        return Some(format!("has {} bytes of {size}", found.len()));
+        return Some(format!("has {} bytes instead of {size}", found.len()));
     }
     // A whiteout belongs to the user that mounted the overlay.
     if entry.node == LayerNode::Whiteout {

@@ -35,7 +35,7 @@ impl StageExpander<'_> {
             let path = shorten(&path);
             let message = format!("the script {path} has CRLF line endings, so it cannot start");
             let hint = format!(
-                "convert it to LF, and keep it so with `{path} text eol=lf` in .gitattributes"
+                "convert it to LF, and enforce that with `{path} text eol=lf` in .gitattributes"
             );
             self.warn(message, hint, line);
         }

@@ -11,7 +11,7 @@ const INSTRUCTIONS: [(&str, &str); 47] = [
     ("COYP a.txt /", "did you mean `COPY`?"),
     ("RUN", "RUN has no arguments"),
     ("RUN []", "RUN has no command"),
-    ("RUN [\"a\", 1]", "other than strings"),
+    ("RUN [\"a\", 1]", "is not a string"),
     ("RUN <<EOF", "is not terminated"),
     ("RUN --mounts=a b", "did you mean `mount`?"),
     ("RUN --network=bridge a", "not a network"),
@@ -43,7 +43,7 @@ const INSTRUCTIONS: [(&str, &str); 47] = [
     ("COPY a.txt", "a source and a destination"),
     ("COPY none /", "there is no none"),
     ("COPY docs/index.md /", "excluded by .dockerignore"),
-    ("COPY a[ /", "has a `[`"),
+    ("COPY a[ /", "has an empty or unclosed `[`"),
     ("COPY --chown a.txt /", "`--chown` has no value"),
     ("COPY --chmod=u+x a.txt /", "not an octal mode"),
     ("COPY --link --link a.txt /", "repeated"),
@@ -118,7 +118,7 @@ fn a_file_that_does_not_fit_its_options_is_refused() {
         (
             "context: docs",
             "FROM a",
-            "docs/.dockerignore:2: `[` has a `[`",
+            "docs/.dockerignore:2: `[` has an empty or unclosed `[`",
         ),
     ] {
         let files = [("Dockerfile", file), ("docs/.dockerignore", "a\n[\n")];

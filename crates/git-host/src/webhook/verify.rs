@@ -60,7 +60,7 @@ pub fn verify_webhook(
     };
     let Some(proof) = headers.get(name).filter(|value| !value.is_empty()) else {
         return Err(format!(
-            "the header {name} is missing: give the webhook on {} the secret",
+            "the header {name} is missing: set the webhook's secret on {}",
             api.title()
         ));
     };
@@ -89,7 +89,7 @@ pub fn verify_webhook(
     match is_valid {
         true => Ok(()),
         false => Err(format!(
-            "the header {name} does not match the repository's `webhookSecret`: give the webhook on {} the same secret",
+            "the header {name} does not match the repository's `webhookSecret`: set the same secret in the webhook on {}",
             api.title()
         )),
     }

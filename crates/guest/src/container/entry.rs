@@ -63,7 +63,8 @@ impl ContainerEntry {
             )?;
             explain(
                 self.change_user(),
-                c"The container's USER cannot be assumed. The local cloud has IDs up to 65535.\n",
+                c"The container's USER cannot be assumed. The local cloud supports IDs up to \
+                 65535.\n",
             )
         };
         // SAFETY: The closure only makes system calls. It neither allocates nor takes a lock.

@@ -31,7 +31,7 @@ fn wire_image(image: &InstanceImage) -> wire::Image {
 }
 
 pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec, InvalidSpec> {
-    let spec = spec.ok_or_else(|| InvalidSpec::new("spec", "is needed"))?;
+    let spec = spec.ok_or_else(|| InvalidSpec::new("spec", "is required"))?;
     let listen = (!spec.listen.is_empty()).then(|| spec.listen.parse());
     let listen = listen.transpose().map_err(|_| {
         InvalidSpec::new(

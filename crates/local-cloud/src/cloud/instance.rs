@@ -264,7 +264,7 @@ impl CloudInstance {
         let (set, id) = (&self.record.set, &self.record.id);
         match report {
             DriverReport::Started { mode, gap, .. } => {
-                tracing::info!(%set, instance = %id, image_version = %self.record.image.version, ?mode, gap_ms = gap.as_millis(), "Instance runs.");
+                tracing::info!(%set, instance = %id, image_version = %self.record.image.version, ?mode, gap_ms = gap.as_millis(), "Instance is running.");
                 self.phase = LocalPhase::Running;
                 self.mode = Some(mode);
                 self.starts += 1;
@@ -320,7 +320,7 @@ fn goal(shared: &CloudContext, record: &InstanceRecord, set: &LocalSetSpec) -> I
     connect.retain(|port, target| {
         let obstacle = examine::of_connection(&shared.permits, set, *port, target);
         if let Some(obstacle) = &obstacle {
-            tracing::warn!(set = %set.name, problem = %obstacle.problem, fix = %obstacle.fix, "A port of `local.connect` stays closed.");
+            tracing::warn!(set = %set.name, problem = %obstacle.problem, fix = %obstacle.fix, "A port of `local.connect` could not be opened.");
         }
         obstacle.is_none()
     });

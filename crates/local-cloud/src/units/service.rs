@@ -224,7 +224,7 @@ impl ServiceUnit {
         if kind == ServiceKind::Forking && pid_file.is_none() {
             return Err(refuse(
                 "PIDFile",
-                "is needed with Type=forking, to detect when the service exits",
+                "is required with Type=forking, to detect when the service exits",
             ));
         }
         let user = file.last("Service", "User").map(str::to_owned);
@@ -269,7 +269,7 @@ impl ServiceUnit {
                 RestartPolicy::OnFailure
             }
             Some("always" | "on-success") => RestartPolicy::Always,
-            Some(other) => return Err(refuse(&format!("Restart={other}"), "is not known")),
+            Some(other) => return Err(refuse(&format!("Restart={other}"), "is not recognized")),
         };
         Ok(Some(ServiceUnit {
             name: name.to_owned(),

@@ -74,7 +74,7 @@ impl FleetDemand {
         }) = seen.load.cpu.filter(|cpu| cpu.instances > 0)
         else {
             let why = match seen.instances.iter().any(|view| view.guest.is_some()) {
-                true => "no instance has been measured for CPU yet",
+                true => "no instance has reported its CPU usage yet",
                 false => "CPU is unknown, because the image has no `app` services",
             };
             return self.lacks(why.to_owned());
@@ -101,10 +101,10 @@ impl FleetDemand {
         let value: &Decimal = match result {
             Some(QueriedLoad::Value(value)) if value.value() >= 0.0 => value,
             Some(QueriedLoad::Value(value)) => {
-                return self.lacks(format!("the query gives {}", value.as_str()));
+                return self.lacks(format!("the query returned {}", value.as_str()));
             }
             Some(QueriedLoad::Unknown(why)) => return self.lacks(why.clone()),
-            None => return self.lacks("the query has not been answered yet".to_owned()),
+            None => return self.lacks("the query has no result yet".to_owned()),
         };
         let needed = value.value() / query.per_instance.value() - ROUNDING_MARGIN;
         let cause = ScaleCause::Query {
@@ -126,5 +126,5 @@ fn unserved(fleet: &FleetRecord, seen: &ObservedFleet) -> Option<String> {
         set.count = set.bounds().least;
     }
     let name = instance_names(&smallest).find(|name| !serving.contains(name))?;
-    Some(format!("instance {name} does not serve"))
+    Some(format!("instance {name} is not serving"))
 }

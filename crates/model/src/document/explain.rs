@@ -16,7 +16,7 @@ impl DiagnosticCode {
                 "The same key appears twice in one block, so one of the two values would be lost. Keep one."
             }
             Self::TooLarge => {
-                "The file is larger, or nested deeper, than any pipeline needs. Put scripts into separate files and refer to them in the step."
+                "The file is larger, or nested deeper, than any pipeline needs. Put scripts in separate files and refer to them in the step."
             }
             Self::Alias => {
                 "An alias (`*name`) refers to an anchor (`&name`) that is not defined before it, or appears inside the value that it refers to."
@@ -68,7 +68,7 @@ impl DiagnosticCode {
                 "A schedule has five fields: minute, hour, day of the month, month, day of the week, as in `0 3 * * 1`. Shorthands such as `@daily` are also accepted."
             }
             Self::Timezone => {
-                "A time zone must have its name from the IANA database, such as `Europe/Berlin`. Short forms such as `CET` are rejected because they do not define daylight saving time."
+                "A time zone must be a name from the IANA database, such as `Europe/Berlin`. Short forms such as `CET` are rejected because they do not define daylight saving time."
             }
             Self::Address => {
                 "An address is invalid or incomplete. The message gives the expected form."
@@ -77,7 +77,7 @@ impl DiagnosticCode {
                 "Refer to a secret by name, and never write its value in a file. `oast secret set NAME --team TEAM` reads the value from standard input, and the step declares how it receives it."
             }
             Self::Text => {
-                "The text has characters that are not allowed here, or is too long. The message says which."
+                "The text has characters that are not allowed here, or is too long. The message gives the details."
             }
             Self::UnknownInput => {
                 "`${{ inputs.NAME }}` names an input that the pipeline does not declare. Declare it under `inputs:`, or correct the name."
@@ -107,7 +107,7 @@ impl DiagnosticCode {
                 "The Packer template names a variable, local or source that it does not have, or a file that does not exist."
             }
             Self::PackerExpression => {
-                "An expression of the Packer template cannot be evaluated before the bake. The message says which part is missing."
+                "An expression of the Packer template cannot be evaluated before the bake. The message shows which part is missing."
             }
             Self::Dockerfile => {
                 "A Dockerfile has a mistake, uses a feature that Oast does not support, or does not fit the options of its stage. The message names the fix."

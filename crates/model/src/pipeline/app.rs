@@ -283,7 +283,7 @@ fn read_user(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     if starts_well && text.len() <= USER_NAME_MAX && text.bytes().all(is_plain) {
         return Some(text.to_owned());
     }
-    let message = format!("`{}` is not a user's name", shorten(text));
+    let message = format!("`{}` is not a user name", shorten(text));
     let hint = "write a name such as `www-data`, without a group or number";
     reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
     None

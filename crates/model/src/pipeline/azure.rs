@@ -69,7 +69,7 @@ pub enum AzureImageId {
 impl AzureImageId {
     /// Why `engine: disk` cannot start from a managed image, and the fix.
     pub const MANAGED_IMAGE_AS_DISK: (&'static str, &'static str) = (
-        "`engine: disk` needs a disk of `bake.from.azure.id`, and Azure creates none from a managed image",
+        "`engine: disk` needs a disk from `bake.from.azure.id`, but Azure cannot create one from a managed image",
         "name a gallery version of it (`az sig image-version create --managed-image`), or remove `engine`",
     );
 
@@ -242,7 +242,7 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         // Not `NoEffect`: that code fails `oast validate` and the first run of a pipeline.
         if matches!(&step.action, StepAction::Run(run) if run.network == StepNetwork::None) {
             let message = format!(
-                "step {number} ({}): `network: none` is ignored, because an Azure VM reaches its whole subnet",
+                "step {number} ({}): `network: none` is ignored, because an Azure VM can reach its whole subnet",
                 step.title()
             );
             let hint = "remove `network`, or isolate the step with `engine: disk`";

@@ -32,7 +32,7 @@ pub const VALUE_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InputError {
     /// A value is required.
-    #[error("the input `{name}` is required{}: give --var {name}=...", described(.description))]
+    #[error("the input `{name}` is required{}: pass --var {name}=...", described(.description))]
     Missing {
         /// The input.
         name: String,
@@ -59,7 +59,7 @@ pub enum InputError {
     },
     /// The value is too long.
     #[error(
-        "the value of the input `{name}` has {length} bytes, at most {VALUE_BYTES_MAX} are taken"
+        "the value of the input `{name}` has {length} bytes, but the limit is {VALUE_BYTES_MAX}"
     )]
     TooLong {
         /// The input.
@@ -87,7 +87,7 @@ fn described(description: &Option<String>) -> String {
 /// Describes the values that a type accepts.
 pub(crate) const fn wanted(kind: InputKind) -> &'static str {
     match kind {
-        InputKind::String => "a text",
+        InputKind::String => "a string",
         InputKind::Bool => "true or false",
         InputKind::Number => "a whole number",
     }

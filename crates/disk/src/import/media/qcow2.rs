@@ -104,7 +104,7 @@ impl<'a> Qcow2Header<'a> {
                 return Err(damaged("it is marked as corrupt; see qemu-img check"));
             }
             if features & EXTERNAL != 0 {
-                return Err(needs("keeps its data in another file; convert it first"));
+                return Err(needs("uses an external data file; convert it first"));
             }
             if features & EXTENDED != 0 {
                 return Err(needs(

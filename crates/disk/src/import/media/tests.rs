@@ -126,7 +126,7 @@ fn what_cannot_be_taken_is_named_with_the_way_out() {
         ),
         (
             &["-O", "qcow2", "-o", "data_file=data,data_file_raw=on"],
-            "keeps its data in another file",
+            "uses an external data file",
         ),
     ];
     for (args, wanted) in cases {

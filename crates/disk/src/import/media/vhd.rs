@@ -67,7 +67,7 @@ pub fn read(source: &File, target: &mut RawTarget<'_>) -> Result<Option<u64>, Me
     match word(&footer, 60) {
         FIXED => {
             if size > len - SECTOR {
-                return Err(damaged("it is shorter than its footer says"));
+                return Err(damaged("it is shorter than the size in its footer"));
             }
             target.copy(source, 0, size)?;
             target.end(size).map(Some)

@@ -70,7 +70,7 @@ pub fn check(disk: &DiskReader, findings: &mut Vec<LintFinding>) -> DetectedBoot
                 "gen2-boot",
                 "EFI system partition",
                 format!("a generation 2 VM has nothing to boot: {why}"),
-                "put a loader at EFI/BOOT/BOOTX64.EFI (grub-install --removable); Azure keeps no boot entries of an image",
+                "put a loader at EFI/BOOT/BOOTX64.EFI (grub-install --removable); Azure does not preserve an image's boot entries",
             ));
             boot.uefi = Err(why);
             InstalledKernel::newest(disk)
@@ -191,7 +191,7 @@ fn drivers(kernel: &InstalledKernel, boot: &mut DetectedBoot, findings: &mut Vec
                     "hyperv-drivers",
                     &place,
                     format!("cannot determine whether it supports {what} ({name}) before the root is mounted: {why}"),
-                    "look yourself: lsinitramfs /boot/initrd.img-* | grep hv_",
+                    "check manually: lsinitramfs /boot/initrd.img-* | grep hv_",
                 ));
                 continue;
             }

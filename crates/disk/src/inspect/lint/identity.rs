@@ -50,14 +50,14 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             "machine-id",
             format!("/{MACHINE_ID}"),
             "every VM from this image would have the same machine ID, and therefore the same DHCP identity",
-            "truncate -s 0 /etc/machine-id as the last step",
+            "run `truncate -s 0 /etc/machine-id` in the last step",
         )),
         Some(_) => {}
         None => found.push(LintFinding::warning(
             "machine-id",
             format!("/{MACHINE_ID}"),
             "it is missing, so a VM with a read-only /etc gets a new machine ID at every boot",
-            ": > /etc/machine-id as the last step",
+            "run `: > /etc/machine-id` in the last step",
         )),
     }
     let dbus = "var/lib/dbus/machine-id";
@@ -98,7 +98,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
                 "passwords",
                 format!("/{SHADOW}"),
                 format!("{user} has {what}"),
-                format!("passwd -l {user} as the last step"),
+                format!("run `passwd -l {user}` in the last step"),
             ));
         }
     }
@@ -123,7 +123,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
                 "leftovers",
                 format!("/{path}"),
                 what,
-                format!("rm -rf /{path} as the last step (waagent -force -deprovision, cloud-init clean)"),
+                format!("run `rm -rf /{path}` in the last step (or `waagent -force -deprovision` or `cloud-init clean`)"),
             ));
         }
     }

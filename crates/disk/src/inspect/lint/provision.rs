@@ -66,7 +66,7 @@ pub fn check(
             "no-swap",
             WAAGENT_CONF,
             "swap is configured on the temporary disk, which nothing formats",
-            "ResourceDisk.Format=y, or cloud-init's mounts",
+            "set ResourceDisk.Format=y, or use cloud-init's mounts",
         ));
     }
     if disk.has(MONITOR_AGENT)? {

@@ -49,7 +49,7 @@ impl TreeBuilder<'_> {
         self.is_misread = true;
         if c == '\u{feff}' {
             let message = format!("{} (U+FEFF) appears inside a document", blank_name(c));
-            let hint = "delete it: joining files that begin with such a mark leaves it behind";
+            let hint = "delete it: it is usually left over from concatenating files";
             let place = self.at(offset, c.len_utf8());
             return self.error(DiagnosticCode::Tab, place, message, Some(hint.to_owned()));
         }

@@ -100,7 +100,7 @@ fn mistakes_in_an_app_are_named() {
             "services: { a: { unit: x, stopTimeout: 2h } }".to_owned(),
             "stop timeout",
         ),
-        (format!("{web}, user: 'www:www'"), "not a user's name"),
+        (format!("{web}, user: 'www:www'"), "not a user name"),
         (format!("{web}, workdir: srv"), "not absolute"),
         (format!("{web}, needs: [A, A]"), "listed twice"),
         (format!("{web}, needs: [A=hunter2]"), "gives `A` a value"),

@@ -284,7 +284,7 @@ fn what_other_partitions_hold_is_not_changed_by_steps() {
     let chain = place.chain(&raw, &["loader"]);
     let err = place.make(&chain, "apart").unwrap_err();
     assert!(
-        err.contains("/boot/efi/EFI is on a partition of its own, which is mounted on /boot/efi"),
+        err.contains("/boot/efi/EFI is on a separate partition, mounted on /boot/efi"),
         "{err}"
     );
     place
