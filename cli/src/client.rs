@@ -292,7 +292,7 @@ impl FarmClient {
         let mut retries = RETRY.begin(began);
         let mut failures = MemberFailures::default();
         let mut hint: Option<Duration> = None;
-        let mut asked = 0;
+        let mut attempts = 0;
         loop {
             let limit = CALL_DEADLINE.min(retries.left(self.clock.monotonic()));
             let mut member = self.member().clone();
@@ -315,8 +315,8 @@ impl FarmClient {
                 RetryAdvice::Elsewhere(after) => {
                     self.fail_over_from(&member);
                     hint = hint.max(after);
-                    asked += 1;
-                    if asked % self.members.len() != 0 {
+                    attempts += 1;
+                    if attempts % self.members.len() != 0 {
                         continue;
                     }
                 }
@@ -351,13 +351,13 @@ impl MemberFailures {
     /// Combines the failures into one status that lists each address with its cause. An error
     /// returned by a member takes precedence.
     fn into_status(self, addresses: &[String]) -> Status {
-        let said = self
+        let member_status = self
             .by_place
             .values()
             .find(|status| fault::reason(status).is_some())
             .cloned();
-        let mut message = match &said {
-            Some(said) => said.message().to_owned(),
+        let mut message = match &member_status {
+            Some(member_status) => member_status.message().to_owned(),
             None => "no member of the farm responded".to_owned(),
         };
         for (place, status) in &self.by_place {
@@ -365,10 +365,10 @@ impl MemberFailures {
             // Writing to a String cannot fail.
             let _ = write!(message, "\n  {address}: {}", cause(status));
         }
-        match said {
-            Some(said) => {
-                let details = said.details().to_vec().into();
-                Status::with_details(said.code(), message, details)
+        match member_status {
+            Some(member_status) => {
+                let details = member_status.details().to_vec().into();
+                Status::with_details(member_status.code(), message, details)
             }
             None => {
                 let details = ErrorDetails::with_error_info(NO_MEMBER, DOMAIN, []);

@@ -92,11 +92,11 @@ impl ConnectArgs {
     pub fn client(&self) -> anyhow::Result<FarmClient> {
         let entry = self.entry()?;
         let token = process_env("OAST_TOKEN").or(entry.token).map(Secret::new);
-        let said = self
+        let ca_path = self
             .ca
             .clone()
             .or_else(|| process_env("OAST_CA").map(PathBuf::from));
-        let ca = match said {
+        let ca = match ca_path {
             Some(file) => Some(authority(&file)?),
             None => entry.ca,
         };
@@ -140,12 +140,12 @@ impl ConnectArgs {
         let path = path()?;
         let mut file = read(&path)?;
         let entry = self.entry()?;
-        let said = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
+        let context_name = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
         let same = |name: &String| {
-            let known = file.contexts.get(name);
-            known.is_some_and(|known| known.addresses == entry.addresses)
+            let saved_context = file.contexts.get(name);
+            saved_context.is_some_and(|saved_context| saved_context.addresses == entry.addresses)
         };
-        let name = said
+        let name = context_name
             .or_else(|| file.current.clone().filter(same))
             .or_else(|| file.contexts.keys().find(|name| same(name)).cloned())
             .unwrap_or_else(|| host(&entry.addresses));
@@ -243,17 +243,17 @@ impl ConnectArgs {
 
     fn selected_context(&self) -> anyhow::Result<ContextEntry> {
         let file = read(&path()?)?;
-        let wanted = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
-        let Some(name) = wanted.as_ref().or(file.current.as_ref()) else {
+        let context_name = self.context.clone().or_else(|| process_env("OAST_CONTEXT"));
+        let Some(name) = context_name.as_ref().or(file.current.as_ref()) else {
             return Ok(ContextEntry::default());
         };
         match file.contexts.get(name) {
             Some(entry) => Ok(entry.clone()),
             None => {
-                let known: Vec<&str> = file.contexts.keys().map(String::as_str).collect();
+                let context_names: Vec<&str> = file.contexts.keys().map(String::as_str).collect();
                 bail!(
                     "there is no context `{name}`; the saved contexts are: {}",
-                    known.join(", ")
+                    context_names.join(", ")
                 )
             }
         }
@@ -375,8 +375,8 @@ fn choose_context_name(
             .iter()
             .filter(|(name, _)| name.starts_with(HERE))
     };
-    let known = quickstarts().find(|(_, entry)| same(entry));
-    let (name, replaced) = match (known, file.contexts.get(HERE)) {
+    let existing_entry = quickstarts().find(|(_, entry)| same(entry));
+    let (name, replaced) = match (existing_entry, file.contexts.get(HERE)) {
         (Some((name, _)), _) => (name.clone(), None),
         (None, None) => (HERE.to_owned(), None),
         (None, Some(other)) if answers(other) => {
@@ -386,12 +386,12 @@ fn choose_context_name(
         (None, Some(other)) => (HERE.to_owned(), other.addresses.first().cloned()),
     };
     let current = file.current.as_ref().filter(|current| **current != name);
-    let taken = current.is_some_and(|current| {
+    let is_taken = current.is_some_and(|current| {
         quickstarts().any(|(name, entry)| name == current && answers(entry))
     });
     LocalContext {
         name,
-        current: !taken,
+        current: !is_taken,
         replaced,
     }
 }

@@ -118,9 +118,9 @@ struct KeyVault(oast_azure_farm::vault::VaultClient);
 #[tonic::async_trait]
 impl SecretSource for KeyVault {
     async fn list(&self) -> Result<Vec<VaultEntry>, String> {
-        let listed = self.0.list().await.map_err(|problem| problem.to_string())?;
+        let listing = self.0.list().await.map_err(|problem| problem.to_string())?;
         let time = |seconds: u64| Timestamp::from_millis(seconds.saturating_mul(1000));
-        let entries = listed.into_iter().map(|secret| VaultEntry {
+        let entries = listing.into_iter().map(|secret| VaultEntry {
             name: secret.name,
             updated: secret.updated,
             not_before: secret.not_before.map(time),
@@ -138,12 +138,16 @@ impl SecretSource for KeyVault {
 
 /// Runs a worker until it receives a signal.
 pub fn worker(flags: &DaemonArgs) -> anyhow::Result<()> {
-    let said = |variable: &str| {
+    let env_setting = |variable: &str| {
         flags
             .env_override(variable)
             .or_else(|| process_env(variable))
     };
-    let config: WorkerConfig = load(flags.config.as_deref(), &oast_worker::config::ENV, &said)?;
+    let config: WorkerConfig = load(
+        flags.config.as_deref(),
+        &oast_worker::config::ENV,
+        &env_setting,
+    )?;
     let join = join(flags, &config)?;
     // Before starting any thread, an ordinary user becomes root in its own user namespace.
     isolate::enter()?;
@@ -257,18 +261,18 @@ where
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let ended: anyhow::Result<()> = runtime.block_on(async {
+    let exit_result: anyhow::Result<()> = runtime.block_on(async {
         let shutdown = CancellationToken::new();
         let tasks = TaskRegistry::for_process(shutdown.clone());
         shutdown::on_signals(&tasks)?;
         let result = work(tasks.clone()).await;
         shutdown.cancel();
-        let ended = tasks.finish(SHUTDOWN_DEADLINE).await;
+        let exit_result = tasks.finish(SHUTDOWN_DEADLINE).await;
         result?;
-        ended?;
+        exit_result?;
         Ok(())
     });
     // Dropping the runtime would wait for threads that missed the deadline.
     runtime.shutdown_timeout(THREADS_END);
-    ended
+    exit_result
 }

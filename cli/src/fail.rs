@@ -60,21 +60,25 @@ struct ErrorOutput {
 
 /// Prints the error to standard error and returns the exit code.
 pub fn report(err: &anyhow::Error) -> ProcessExit {
-    let Some(shown) = show(err) else {
+    let Some(report) = show(err) else {
         // The reader closed the pipe (`| head`).
         return ProcessExit::Ok;
     };
     let mut out = anstream::stderr().lock();
-    let reason = shown
+    let reason = report
         .reason
         .map(|reason| format!("[{reason}]"))
         .unwrap_or_default();
     // Ignore errors: standard error may be closed.
-    let _ = writeln!(out, "\u{1b}[1;31merror{reason}\u{1b}[0m: {}", shown.message);
-    if let Some(hint) = shown.hint {
+    let _ = writeln!(
+        out,
+        "\u{1b}[1;31merror{reason}\u{1b}[0m: {}",
+        report.message
+    );
+    if let Some(hint) = report.hint {
         let _ = writeln!(out, "  hint: {hint}");
     }
-    shown.exit
+    report.exit
 }
 
 fn show(err: &anyhow::Error) -> Option<ErrorOutput> {

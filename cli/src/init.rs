@@ -292,7 +292,7 @@ fn write(path: &Path, content: &str) -> std::io::Result<FileOutcome> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
     let temporary = path.with_file_name(name);
-    let written = std::fs::OpenOptions::new()
+    let write_result = std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .open(&temporary)
@@ -300,7 +300,7 @@ fn write(path: &Path, content: &str) -> std::io::Result<FileOutcome> {
         // Unlike a rename, a link never replaces a file created in the meantime.
         .and_then(|()| std::fs::hard_link(&temporary, path));
     let removed = std::fs::remove_file(&temporary);
-    written.and(removed)?;
+    write_result.and(removed)?;
     Ok(FileOutcome::Written)
 }
 

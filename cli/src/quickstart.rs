@@ -113,9 +113,9 @@ pub fn run(args: &QuickstartArgs) -> anyhow::Result<bool> {
         shutdown::on_signals(&tasks)?;
         let result = quickstart(args, exe, &tasks).await;
         stop.cancel();
-        let ended = tasks.finish(GRACE).await;
+        let finish_result = tasks.finish(GRACE).await;
         let good = result?;
-        ended?;
+        finish_result?;
         Ok(good)
     })
 }
@@ -159,7 +159,7 @@ async fn quickstart(
 ) -> anyhow::Result<bool> {
     let ui = DemoUi::new(args.verbose);
     let clock = SystemClock;
-    let begun = clock.monotonic();
+    let started_at = clock.monotonic();
     std::fs::create_dir_all(&args.data)
         .with_context(|| format!("cannot create {}", args.data.display()))?;
     let root = args.data.canonicalize()?;
@@ -203,9 +203,9 @@ async fn quickstart(
         farm: layout.farm(),
     })
     .await?;
-    let held = HeldProcesses::default();
+    let held_processes = HeldProcesses::default();
     let up = AtomicBool::new(false);
-    let supervisor = (ProcessSupervisor::new(held.clone()), &up);
+    let supervisor = (ProcessSupervisor::new(held_processes.clone()), &up);
     run_until_exit(
         &layout,
         &farm,
@@ -218,7 +218,7 @@ async fn quickstart(
             let client = set_up(&layout, args.no_demo).await?;
             drop(waiting);
             up.store(true, Ordering::Relaxed);
-            let started = clock.monotonic() - begun;
+            let started = clock.monotonic() - started_at;
             let context =
                 context::save_local_context(client.addresses(), &layout.token("you")?, "demo")?;
             // A token must not end up in a log, so only a terminal gets the link.
@@ -231,7 +231,8 @@ async fn quickstart(
                 ui.print_line(tour::EMPTY_FARM);
                 return Ok(true);
             }
-            let stage = prepare_demo(&layout, &farm, client, counter, tasks, &ui, held).await?;
+            let stage =
+                prepare_demo(&layout, &farm, client, counter, tasks, &ui, held_processes).await?;
             let report = run_demo(&stage, started).await?;
             let good = report.passed();
             if args.verbose {
@@ -331,10 +332,10 @@ async fn run_until_exit(
     ui.end_push();
     let waiting = ui.wait("stopping the farm");
     farm.shutdown(GRACE)?;
-    let ended = timeout(&SystemClock, GRACE * 3, events.finish()).await;
+    let finish_result = timeout(&SystemClock, GRACE * 3, events.finish()).await;
     drop(waiting);
     let good = outcome?;
-    ended.context("cannot stop the farm")??;
+    finish_result.context("cannot stop the farm")??;
     Ok(good)
 }
 
@@ -390,7 +391,7 @@ async fn prepare_demo(
     counter: StepCounter,
     tasks: &TaskRegistry,
     ui: &DemoUi,
-    held: HeldProcesses,
+    held_processes: HeldProcesses,
 ) -> anyhow::Result<DemoContext> {
     let you = layout.token("you")?;
     let remotes = layout
@@ -401,13 +402,13 @@ async fn prepare_demo(
     let repository = DemoRepository::open(&layout.repository(), remotes, &you).await?;
     let last = example::version(repository.folder());
     example::write(repository.folder()).context("cannot write the example")?;
-    let ended = tasks.cancelled().child_token();
-    let observer = VersionObserver::start(ended.clone(), tasks);
+    let stop_token = tasks.cancelled().child_token();
+    let observer = VersionObserver::start(stop_token.clone(), tasks);
     let fleet = follow_fleet(&client, &observer, tasks);
-    let load = LoadGenerator::start(layout.fleet(), ended.clone(), tasks);
+    let load = LoadGenerator::start(layout.fleet(), stop_token.clone(), tasks);
     Ok(DemoContext {
         farm: farm.clone(),
-        held,
+        held: held_processes,
         run: std::sync::Mutex::default(),
         client,
         repository,
@@ -418,7 +419,7 @@ async fn prepare_demo(
         ui: ui.clone(),
         mark: random::request_id(),
         last,
-        _stops_load: ended.drop_guard(),
+        _stops_load: stop_token.drop_guard(),
     })
 }
 
@@ -440,8 +441,8 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
     let end = clock.monotonic() + START_DEADLINE;
     loop {
         let mut operator = client.member().operator();
-        let asked = operator.init_farm(request.clone());
-        let error = match timeout(&clock, Duration::from_secs(2), asked).await {
+        let call = operator.init_farm(request.clone());
+        let error = match timeout(&clock, Duration::from_secs(2), call).await {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(status)) if crate::client::is_retryable(&status) => status.to_string(),
             Ok(Err(status)) => return Err(status).context("cannot initialize the farm"),
@@ -457,12 +458,12 @@ async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Re
 
 /// Has the farm issue the token for the user's later commands, unless it knows the saved one.
 async fn user_token(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Result<()> {
-    let kept = layout.token("you")?;
-    let known = FarmClient::new(client.addresses(), Some(&kept))?;
-    let asked = known
+    let saved_token = layout.token("you")?;
+    let user_client = FarmClient::new(client.addresses(), Some(&saved_token))?;
+    let who_am_i_result = user_client
         .call(|member| async move { member.operator().who_am_i(WhoAmIRequest {}).await })
         .await;
-    if asked.is_ok() {
+    if who_am_i_result.is_ok() {
         return Ok(());
     }
     let token = create_admin_token(client, "you", 0).await?;

@@ -100,8 +100,8 @@ impl LocalFiles {
 
 impl TemplateFiles for LocalFiles {
     fn kind(&self, path: &str) -> Option<FileKind> {
-        let found = std::fs::metadata(self.locate(path)).ok()?;
-        Some(if found.is_dir() {
+        let metadata = std::fs::metadata(self.locate(path)).ok()?;
+        Some(if metadata.is_dir() {
             FileKind::Folder
         } else {
             FileKind::File

@@ -114,14 +114,15 @@ impl TerraformRunner {
         for (name, value) in &self.variables {
             arguments.extend(["-var".to_owned(), format!("{name}={value}")]);
         }
-        let done = self.locking("plan", &arguments, tell)?;
-        if done.code != Some(CHANGES) {
+        let plan_output = self.locking("plan", &arguments, tell)?;
+        if plan_output.code != Some(CHANGES) {
             return Ok(Vec::new());
         }
         let arguments = ["-json".to_owned(), file.display().to_string()];
-        let shown = self.run("show", &arguments)?;
-        let shown: PlanJson = serde_json::from_str(&shown.out).map_err(TerraformError::Answer)?;
-        let changes = shown.resource_changes.into_iter();
+        let show_output = self.run("show", &arguments)?;
+        let show_output: PlanJson =
+            serde_json::from_str(&show_output.out).map_err(TerraformError::Answer)?;
+        let changes = show_output.resource_changes.into_iter();
         let changes = changes.map(|change| PlannedChange {
             address: change.address,
             actions: change.change.actions,
@@ -186,22 +187,33 @@ impl TerraformRunner {
             .map_err(start)?;
         // Read both pipes concurrently, or a full one would block Terraform.
         let mut errors = child.stderr.take();
-        let said = std::thread::scope(|scope| {
+        let output_text = std::thread::scope(|scope| {
             let reading = scope.spawn(|| text(errors.as_mut()));
             let out = text(child.stdout.as_mut());
             (out, reading.join().unwrap_or_default())
         });
-        let (out, said) = said;
+        let (out, output_text) = output_text;
         let code = child.wait().map_err(start)?.code();
         match code {
             Some(0) => {}
             Some(CHANGES) if verb == "plan" => {}
             _ => {
-                let said = if said.trim().is_empty() { out } else { said };
-                return Err(TerraformError::Failed { verb, said });
+                let output_text = if output_text.trim().is_empty() {
+                    out
+                } else {
+                    output_text
+                };
+                return Err(TerraformError::Failed {
+                    verb,
+                    said: output_text,
+                });
             }
         }
-        Ok(PlanActions { code, out, said })
+        Ok(PlanActions {
+            code,
+            out,
+            said: output_text,
+        })
     }
 }
 
@@ -222,11 +234,13 @@ fn text(pipe: Option<&mut impl Read>) -> String {
 }
 
 /// Extracts the lock's holder and start time from Terraform's output.
-fn holder(said: &str) -> String {
+fn holder(error_text: &str) -> String {
     let after = |key: &str| {
-        let mut lines = said.lines().map(|line| line.trim_start_matches(['│', ' ']));
-        let found = lines.find_map(|line| line.strip_prefix(key));
-        found.map(str::trim).unwrap_or("somebody").to_owned()
+        let mut lines = error_text
+            .lines()
+            .map(|line| line.trim_start_matches(['│', ' ']));
+        let value = lines.find_map(|line| line.strip_prefix(key));
+        value.map(str::trim).unwrap_or("somebody").to_owned()
     };
     format!("{}, since {}", after("Who:"), after("Created:"))
 }

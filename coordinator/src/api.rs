@@ -306,8 +306,8 @@ impl ApiService {
         name: &'static str,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
-        let done = self.tasks.blocking(name, work).await;
-        done.map_err(|lost| status::internal(&lost))
+        let result = self.tasks.blocking(name, work).await;
+        result.map_err(|lost| status::internal(&lost))
     }
 }
 

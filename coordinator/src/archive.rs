@@ -134,16 +134,18 @@ impl HistoryArchive {
 
     /// Discards the index if it was built from a different history.
     fn validate_index(&self) -> Result<(), ArchiveError> {
-        let Some((seen, hash)) = self.index.indexed_position().map_err(ArchiveError::Index)? else {
+        let Some((indexed_state, hash)) =
+            self.index.indexed_position().map_err(ArchiveError::Index)?
+        else {
             return self.index.clear().map_err(ArchiveError::Index);
         };
-        let records = self.handle.history().read(seen.number, 1);
+        let records = self.handle.history().read(indexed_state.number, 1);
         let records = records.map_err(ArchiveError::State)?;
         // A record that has not arrived yet will be identical, because the history is replicated.
         match records.first() {
             Some(record) if index::hash(record) != hash => self.rebuild(),
             _ => {
-                *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = seen;
+                *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = indexed_state;
                 Ok(())
             }
         }
@@ -176,31 +178,31 @@ impl HistoryArchive {
     }
 
     fn catch_up(&self) -> Result<(), ArchiveError> {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut indexed_state = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let epoch = self.handle.view().view.seq().epoch();
-        if epoch > seen.epoch {
-            if seen.number > 0 {
+        if epoch > indexed_state.epoch {
+            if indexed_state.number > 0 {
                 self.rebuild()?;
             }
-            *seen = IndexedState { number: 0, epoch };
+            *indexed_state = IndexedState { number: 0, epoch };
         }
         let history = self.handle.history();
         loop {
-            let records = history.read(seen.number + 1, STEP_BYTES);
+            let records = history.read(indexed_state.number + 1, STEP_BYTES);
             let records = records.map_err(ArchiveError::State)?;
             let Some(last) = records.last() else {
                 return Ok(());
             };
             let mut step = self.index.step();
-            for (number, record) in (seen.number + 1..).zip(&records) {
+            for (number, record) in (indexed_state.number + 1..).zip(&records) {
                 add(&mut step, &mut self.branch_results(), number, record)?;
             }
             let next = IndexedState {
-                number: seen.number + records.len() as u64,
-                ..*seen
+                number: indexed_state.number + records.len() as u64,
+                ..*indexed_state
             };
             step.finish(next, last).map_err(ArchiveError::Index)?;
-            *seen = next;
+            *indexed_state = next;
         }
     }
 
@@ -209,11 +211,11 @@ impl HistoryArchive {
     /// # Errors
     /// [`ArchiveError`].
     pub fn run(&self, id: RunId) -> Result<Option<RunRecord>, ArchiveError> {
-        let mut found = self.record::<RunSummary, RunRecord>(id.0)?;
-        if let Some(record) = &mut found {
+        let mut archived_record = self.record::<RunSummary, RunRecord>(id.0)?;
+        if let Some(record) = &mut archived_record {
             self.handle.view().view.follow_rename(&mut record.run.team);
         }
-        Ok(found)
+        Ok(archived_record)
     }
 
     /// A finished rollout, with the present name of its team.
@@ -221,12 +223,12 @@ impl HistoryArchive {
     /// # Errors
     /// [`ArchiveError`].
     pub fn rollout(&self, id: RolloutId) -> Result<Option<RolloutRecord>, ArchiveError> {
-        let mut found = self.record::<RolloutSummary, RolloutRecord>(id.0)?;
-        if let Some(record) = &mut found {
+        let mut archived_record = self.record::<RolloutSummary, RolloutRecord>(id.0)?;
+        if let Some(record) = &mut archived_record {
             let team = &mut record.rollout.team;
             self.handle.view().view.follow_rename(team);
         }
-        Ok(found)
+        Ok(archived_record)
     }
 
     /// The indexed summary of a finished run, rollout or change.
@@ -247,12 +249,12 @@ impl HistoryArchive {
         ids: impl Iterator<Item = Seq>,
     ) -> Result<BTreeMap<Seq, S>, ArchiveError> {
         self.refresh()?;
-        let mut found = BTreeMap::new();
+        let mut summaries = BTreeMap::new();
         for id in ids {
             let summary = self.halt_on_index_error(self.index.summary::<S>(id))?;
-            found.extend(summary.map(|summary| (id, summary)));
+            summaries.extend(summary.map(|summary| (id, summary)));
         }
-        Ok(found)
+        Ok(summaries)
     }
 
     /// Lists the finished work that matches the query and passes `keep`. Scans at most [`SCAN_MAX`]
@@ -262,10 +264,10 @@ impl HistoryArchive {
     /// [`ArchiveError`].
     pub fn list<S: ArchiveSummary>(
         &self,
-        wanted: &ArchiveQuery,
+        query: &ArchiveQuery,
         keep: impl Fn(&S) -> bool,
     ) -> Result<ArchivePage, ArchiveError> {
-        self.list_by_id(wanted, None, |_, summary: &S| keep(summary))
+        self.list_by_id(query, None, |_, summary: &S| keep(summary))
     }
 
     /// Like [`HistoryArchive::list`], for a filter that needs each record's id. If `keep` passes
@@ -275,28 +277,28 @@ impl HistoryArchive {
     /// [`ArchiveError`].
     pub fn list_by_id<S: ArchiveSummary>(
         &self,
-        wanted: &ArchiveQuery,
+        query: &ArchiveQuery,
         teams: Option<Vec<&TeamName>>,
         keep: impl Fn(Seq, &S) -> bool,
     ) -> Result<ArchivePage, ArchiveError> {
         self.refresh()?;
-        self.halt_on_index_error(self.scan_index(wanted, teams, keep))
+        self.halt_on_index_error(self.scan_index(query, teams, keep))
     }
 
     fn scan_index<S: ArchiveSummary>(
         &self,
-        wanted: &ArchiveQuery,
+        query: &ArchiveQuery,
         teams: Option<Vec<&TeamName>>,
         keep: impl Fn(Seq, &S) -> bool,
     ) -> Result<ArchivePage, ArchiveError> {
-        let mut found = ArchivePage::default();
-        let before = match (wanted.before, wanted.until) {
+        let mut archive_page = ArchivePage::default();
+        let before = match (query.before, query.until) {
             (before, None) => before,
             (before, Some(until)) => {
-                let begun = self.index.last_started_before::<S>(until, before)?;
-                match begun {
+                let last_started = self.index.last_started_before::<S>(until, before)?;
+                match last_started {
                     // Nothing started before that time.
-                    None => return Ok(found),
+                    None => return Ok(archive_page),
                     Some(newest) => {
                         Some(before.unwrap_or(Seq::from_u64(u64::MAX)).min(after(newest)))
                     }
@@ -307,9 +309,9 @@ impl HistoryArchive {
         let parts: Option<Vec<IndexSelector>> = teams.and_then(|teams| {
             let names = teams.into_iter().flat_map(|team| state.view.names_of(team));
             let names: BTreeSet<TeamName> = names.collect();
-            names.iter().map(|team| wanted.by.within(team)).collect()
+            names.iter().map(|team| query.by.within(team)).collect()
         });
-        let selectors = parts.unwrap_or_else(|| wanted.by.with_former_names(&state.view));
+        let selectors = parts.unwrap_or_else(|| query.by.with_former_names(&state.view));
         let ids = self.index.newest_of_any::<S>(&selectors, before);
         for (looked, id) in ids.enumerate() {
             let id = id.map_err(ArchiveError::Index)?;
@@ -317,22 +319,22 @@ impl HistoryArchive {
                 if let Some(team) = summary.team_mut() {
                     state.view.follow_rename(team);
                 }
-                if wanted.since.is_some_and(|since| summary.began() < since) {
-                    return Ok(found);
+                if query.since.is_some_and(|since| summary.began() < since) {
+                    return Ok(archive_page);
                 }
                 if keep(id, &summary) {
-                    found.ids.push(id);
-                    if found.ids.len() >= wanted.limit {
-                        return Ok(found);
+                    archive_page.ids.push(id);
+                    if archive_page.ids.len() >= query.limit {
+                        return Ok(archive_page);
                     }
                 }
             }
             if looked + 1 >= SCAN_MAX {
-                found.stopped = Some(id);
-                return Ok(found);
+                archive_page.stopped = Some(id);
+                return Ok(archive_page);
             }
         }
-        Ok(found)
+        Ok(archive_page)
     }
 
     fn record<S: ArchiveSummary, T: Packed>(&self, id: Seq) -> Result<Option<T>, ArchiveError> {
@@ -407,8 +409,9 @@ fn add(
     number: u64,
     record: &[u8],
 ) -> Result<(), ArchiveError> {
-    let ended = decode_finished(record).map_err(|err| ArchiveError::Record { number, err })?;
-    match ended {
+    let finished_record =
+        decode_finished(record).map_err(|err| ArchiveError::Record { number, err })?;
+    match finished_record {
         Some(FinishedRecord::Run(record)) => {
             let summary = RunSummary::of(number, &record.run);
             step.add(record.run.id.0, &summary);

@@ -197,8 +197,8 @@ impl ArtifactService {
     }
 
     async fn cleanup_note(&self, subject: &str, act: NoteAct) -> Result<NoteOutcome, Status> {
-        let noted = self.repositories.cleanup_records().note(subject, act).await;
-        noted.map_err(|error| match error {
+        let outcome = self.repositories.cleanup_records().note(subject, act).await;
+        outcome.map_err(|error| match error {
             CleanupRecordError::Folder(fault) => fault.into(),
             CleanupRecordError::Store(err) => store_error_status(&err.into()),
             CleanupRecordError::Read(err) => err.into(),
@@ -228,11 +228,11 @@ impl ArtifactService {
         work: impl FnOnce(&ArtifactStore) -> Result<T, LogSegmentError> + Send + 'static,
     ) -> Result<T, Status> {
         let store = self.artifacts.clone();
-        let done = self
+        let task = self
             .farm
             .store()
             .run(&self.tasks, name, move || work(&store));
-        done.await?.map_err(|err| store_error_status(&err))
+        task.await?.map_err(|err| store_error_status(&err))
     }
 }
 
@@ -263,8 +263,8 @@ fn digest(bytes: &[u8]) -> Result<Digest, Status> {
     Ok(Digest::from_bytes(bytes))
 }
 
-fn object(named: &wire::Object) -> Result<StoreObject, Status> {
-    match &named.name {
+fn object(wire_object: &wire::Object) -> Result<StoreObject, Status> {
+    match &wire_object.name {
         Some(Named::Manifest(bytes)) => Ok(StoreObject::Manifest(digest(bytes)?)),
         Some(Named::Chunk(bytes)) => Ok(StoreObject::Chunk(digest(bytes)?)),
         None => Err(status::invalid("objects", "a name is missing")),
@@ -281,10 +281,10 @@ impl Store for ArtifactService {
         peer_auth::worker(&self.farm, &request)?;
         let blob = digest(&request.into_inner().blob)?;
         let look = move |store: &ArtifactStore| Ok(store.try_status(blob)?);
-        let found = self.with_store("look", look).await?;
+        let lookup = self.with_store("look", look).await?;
         Ok(Response::new(wire::LookResponse {
-            stored: found.stored,
-            revoked: found.revoked,
+            stored: lookup.stored,
+            revoked: lookup.revoked,
             leave_folder: self.farm.is_folder_closed(),
         }))
     }
@@ -310,16 +310,17 @@ impl Store for ArtifactService {
     ) -> Result<Response<wire::FetchResponse>, Status> {
         let worker = peer_auth::worker(&self.farm, &request)?;
         self.require_work(worker.as_ref()).await?;
-        let mut asked = request.into_inner().objects;
-        if asked.len() > OBJECTS_MAX {
+        let mut wire_objects = request.into_inner().objects;
+        if wire_objects.len() > OBJECTS_MAX {
             let message = format!("at most {OBJECTS_MAX} at once");
             return Err(status::invalid("objects", message));
         }
-        let named: Vec<StoreObject> = asked.iter().map(object).collect::<Result<_, _>>()?;
-        let read = move |store: &ArtifactStore| Ok(store.files(&named)?);
+        let objects: Vec<StoreObject> =
+            wire_objects.iter().map(object).collect::<Result<_, _>>()?;
+        let read = move |store: &ArtifactStore| Ok(store.files(&objects)?);
         let files = self.with_store("read-objects", read).await?;
         let mut files = files.into_iter();
-        asked.retain_mut(|object| match files.next().flatten() {
+        wire_objects.retain_mut(|object| match files.next().flatten() {
             Some(file) => {
                 object.file = file;
                 true
@@ -328,10 +329,12 @@ impl Store for ArtifactService {
         });
         if let Some(worker) = worker {
             // Only found objects are checked, so that a lost one is not reported as forbidden.
-            let found = asked.iter().map(object).collect::<Result<_, _>>()?;
-            self.require_scope(&worker, found).await?;
+            let scope_objects = wire_objects.iter().map(object).collect::<Result<_, _>>()?;
+            self.require_scope(&worker, scope_objects).await?;
         }
-        Ok(Response::new(wire::FetchResponse { objects: asked }))
+        Ok(Response::new(wire::FetchResponse {
+            objects: wire_objects,
+        }))
     }
 
     async fn put(
@@ -359,11 +362,11 @@ impl Store for ArtifactService {
         request: Request<wire::AppendLogRequest>,
     ) -> Result<Response<wire::AppendLogResponse>, Status> {
         let worker = peer_auth::worker(&self.farm, &request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(worker) = worker {
             let now = self.farm.clock().wall();
             let allows =
-                |view: &Ledger| access::owns_log(view, &self.archive, &worker, &asked, now);
+                |view: &Ledger| access::owns_log(view, &self.archive, &worker, &params, now);
             self.require(
                 &worker,
                 "this log does not belong to an attempt of this worker",
@@ -372,13 +375,13 @@ impl Store for ArtifactService {
             .await?;
         }
         let key = SegmentKey {
-            run: asked.run,
-            task: asked.task,
-            attempt: asked.attempt,
+            run: params.run,
+            task: params.task,
+            attempt: params.attempt,
         };
         let feed = self.farm.log_feed().clone();
         let append = move |store: &ArtifactStore| {
-            let appended = store.append_log(&key, asked.offset, &asked.records);
+            let appended = store.append_log(&key, params.offset, &params.records);
             // Also after an error or without the caller, because the bytes may have arrived.
             feed.announce(&key);
             appended
@@ -402,10 +405,10 @@ impl Store for ArtifactService {
         if let Some(worker) = worker {
             self.require_cleanup(&worker, &subject, &act).await?;
         }
-        let noted = self.cleanup_note(&subject, act).await?;
+        let outcome = self.cleanup_note(&subject, act).await?;
         Ok(Response::new(wire::NoteResponse {
-            names: noted.names,
-            text: noted.text,
+            names: outcome.names,
+            text: outcome.text,
         }))
     }
 
@@ -422,8 +425,8 @@ impl Store for ArtifactService {
         });
         let call = CacheCall::read(request.into_inner(), from, teams.unwrap_or_default())?;
         if let Some(worker) = worker.as_ref().filter(|_| !call.wanted.is_empty()) {
-            let wanted = call.wanted.iter().copied().map(StoreObject::Chunk);
-            self.require_scope(worker, wanted.collect()).await?;
+            let chunk_objects = call.wanted.iter().copied().map(StoreObject::Chunk);
+            self.require_scope(worker, chunk_objects.collect()).await?;
         }
         let name = worker.map_or_else(|| call.address.to_string(), |own| own.name().to_owned());
         let mut caches = self.caches.lock().unwrap_or_else(PoisonError::into_inner);
@@ -438,10 +441,10 @@ impl Store for ArtifactService {
         request: Request<wire::FetchCommitRequest>,
     ) -> Result<Response<Self::FetchCommitStream>, Status> {
         let worker = peer_auth::worker(&self.farm, &request)?;
-        let wanted = request.into_inner();
+        let params = request.into_inner();
         if let Some(worker) = worker {
             let allows =
-                |view: &Ledger| Ok(access::works_for_owner(view, &worker, &wanted.repository));
+                |view: &Ledger| Ok(access::works_for_owner(view, &worker, &params.repository));
             self.require(
                 &worker,
                 "this worker has no task for that repository's team",
@@ -461,14 +464,14 @@ impl Store for ArtifactService {
                     let (to, piece) = (sender.clone(), wire::FetchCommitResponse { pack });
                     async move { to.send(Ok(piece)).await.is_ok() }
                 };
-                let part = match wanted.lfs_object.as_str() {
+                let part = match params.lfs_object.as_str() {
                     "" => SourcePart::Commit {
-                        id: &wanted.commit,
-                        have: &wanted.have,
+                        id: &params.commit,
+                        have: &params.have,
                     },
                     oid => SourcePart::LfsObject(oid),
                 };
-                let sent = git::pack::send(&repositories, &wanted.repository, part, say).await;
+                let sent = git::pack::send(&repositories, &params.repository, part, say).await;
                 if let Err(status) = sent {
                     let _ = sender.send(Err(status)).await;
                 }

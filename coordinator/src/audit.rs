@@ -118,19 +118,19 @@ impl AuditQueue {
             waiting.refused.clear();
         }
         let count = waiting.records.len().min(NOTES_MAX - 1);
-        let taken = waiting.records.drain(..count);
-        let taken = taken.map(|(record, again)| AuditRecord { again, ..record });
-        let mut taken: Vec<AuditRecord> = taken.collect();
+        let batch = waiting.records.drain(..count);
+        let batch = batch.map(|(record, again)| AuditRecord { again, ..record });
+        let mut batch: Vec<AuditRecord> = batch.collect();
         let lost = std::mem::take(&mut waiting.lost);
         if lost > 0 {
-            taken.push(AuditRecord {
+            batch.push(AuditRecord {
                 who: "farm".to_owned(),
                 what: "could not record".to_owned(),
                 object: format!("{lost} more"),
                 ..AuditRecord::default()
             });
         }
-        taken
+        batch
     }
 }
 

@@ -89,8 +89,8 @@ fn der(certificate: &Certificate) -> Vec<u8> {
     certificate.der().to_vec()
 }
 
-fn key_of(asked: &[u8]) -> Result<PublicKey, Status> {
-    request::check(asked).map_err(|err| status::invalid("request", err.to_string()))
+fn key_of(request_der: &[u8]) -> Result<PublicKey, Status> {
+    request::check(request_der).map_err(|err| status::invalid("request", err.to_string()))
 }
 
 #[tonic::async_trait]
@@ -99,17 +99,17 @@ impl Certificates for CertificateService {
         &self,
         request: tonic::Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinResponse>, Status> {
-        let asked = request.into_inner();
-        for (field, text) in [("token", &asked.token), ("request_id", &asked.request_id)] {
+        let params = request.into_inner();
+        for (field, text) in [("token", &params.token), ("request_id", &params.request_id)] {
             if text.is_empty() || text.len() > TEXT_MAX {
                 let message = format!("{field} must have 1 to {TEXT_MAX} characters");
                 return Err(status::invalid(field, message));
             }
         }
-        let worker = WorkerName::new(asked.worker)
+        let worker = WorkerName::new(params.worker)
             .map_err(|err| status::invalid("worker", err.to_string()))?;
-        let token = hash(&asked.token);
-        let key = key_of(&asked.request)?;
+        let token = hash(&params.token);
+        let key = key_of(&params.request)?;
         // Callers are unauthenticated, so a request that the ledger would reject must cost neither
         // a signature nor a log entry. Another member may have just created the token.
         if self.farm.view().join_token(&token).is_none()
@@ -124,14 +124,18 @@ impl Certificates for CertificateService {
         let join = JoinWorker {
             token: token.clone(),
             worker: worker.clone(),
-            request_id: asked.request_id.clone(),
+            request_id: params.request_id.clone(),
             key: digest,
             chain: self.sign(worker.as_str(), key)?,
         };
         // The ledger deduplicates this request by its id and key for as long as the token exists.
         let command = CommandRequest {
             principal: Principal::farm(),
-            request_id: Some(format!("join-{}-{}", &token[..16], hash(&asked.request_id))),
+            request_id: Some(format!(
+                "join-{}-{}",
+                &token[..16],
+                hash(&params.request_id)
+            )),
             command: Command::JoinWorker(join),
         };
         self.farm.write(&command).await?;
@@ -162,18 +166,23 @@ impl Certificates for CertificateService {
         &self,
         request: tonic::Request<wire::RenewRequest>,
     ) -> Result<Response<wire::RenewResponse>, Status> {
-        let shown = request.extensions().get::<CertificateName>().cloned();
-        let Some(shown) = shown.filter(|shown| shown.role() == CertificateRole::Worker) else {
+        let certificate_name = request.extensions().get::<CertificateName>().cloned();
+        let Some(certificate_name) = certificate_name
+            .filter(|certificate_name| certificate_name.role() == CertificateRole::Worker)
+        else {
             let message = "only a worker can renew its certificate; a new worker joins with a \
                  token: `oast operator worker-token create`";
             return Err(status::unauthenticated(message));
         };
-        if let Some(why) = self.farm.view().why_removed(shown.name()) {
+        if let Some(why) = self.farm.view().why_removed(certificate_name.name()) {
             return Err(status::error(Code::PermissionDenied, "REMOVED", why));
         }
         let key = key_of(&request.into_inner().request)?;
-        let chain = self.sign(shown.name(), key)?;
-        info!(worker_id = shown.name(), "Renewed a worker's certificate.");
+        let chain = self.sign(certificate_name.name(), key)?;
+        info!(
+            worker_id = certificate_name.name(),
+            "Renewed a worker's certificate."
+        );
         Ok(Response::new(wire::RenewResponse {
             chain: chain.into_iter().map(Into::into).collect(),
         }))

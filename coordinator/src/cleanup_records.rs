@@ -70,41 +70,41 @@ impl CleanupRecords<'_> {
             };
             return Ok(self.farm.store().run(self.tasks, "note", noting).await??);
         }
-        let mut noted = NoteOutcome::default();
+        let mut outcome = NoteOutcome::default();
         match act {
             NoteAct::List => {
                 let records = view.cleanup_records();
-                noted.names = records.map(|(name, _)| name.to_owned()).collect();
+                outcome.names = records.map(|(name, _)| name.to_owned()).collect();
             }
             NoteAct::Read(name) => {
                 let text = view.cleanup_record(&name);
-                noted.text = text.map(|text| Bytes::from(text.to_owned()));
+                outcome.text = text.map(|text| Bytes::from(text.to_owned()));
             }
             NoteAct::Write(name, text) => self.write(name, Some(as_text(&text)), false).await?,
             NoteAct::Remove(name) => self.write(name, None, false).await?,
         }
-        Ok(noted)
+        Ok(outcome)
     }
 
     /// Makes the ledger's records equal to the folder's, and returns how many it changed.
     pub(crate) async fn import(self) -> Result<usize, CleanupRecordError> {
         let (view, store) = (self.farm.read().await?, self.artifacts.clone());
         let reading = move || {
-            let mut found = BTreeMap::new();
+            let mut notes = BTreeMap::new();
             for name in store.note(SUBJECT, NoteAct::List)?.names {
                 let text = store.note(SUBJECT, NoteAct::Read(name.clone()))?.text;
-                found.insert(name, text.map(|text| as_text(&text)));
+                notes.insert(name, text.map(|text| as_text(&text)));
             }
-            Ok::<_, StoreError>(found)
+            Ok::<_, StoreError>(notes)
         };
         let gate = self.farm.store();
-        let mut wanted = gate.run(self.tasks, "read-notes", reading).await??;
+        let mut pending_notes = gate.run(self.tasks, "read-notes", reading).await??;
         for (name, _) in view.cleanup_records() {
-            wanted.entry(name.to_owned()).or_default();
+            pending_notes.entry(name.to_owned()).or_default();
         }
-        wanted.retain(|name, text| view.cleanup_record(name) != text.as_deref());
-        let count = wanted.len();
-        for (name, text) in wanted {
+        pending_notes.retain(|name, text| view.cleanup_record(name) != text.as_deref());
+        let count = pending_notes.len();
+        for (name, text) in pending_notes {
             self.write(name, text, true).await?;
         }
         Ok(count)

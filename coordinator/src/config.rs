@@ -314,9 +314,9 @@ impl CoordinatorConfig {
             return url.trim_end_matches('/').to_owned();
         }
         // No user can open 0.0.0.0, but the name by which other members know this one may work.
-        let known = self.peers.get(&self.member.to_string());
-        let known = self.advertise.as_ref().or(known);
-        let host = known.and_then(|address| address.rsplit_once(':'));
+        let own_address = self.peers.get(&self.member.to_string());
+        let own_address = self.advertise.as_ref().or(own_address);
+        let host = own_address.and_then(|address| address.rsplit_once(':'));
         match (host, bound.split_once("://"), bound.rsplit_once(':')) {
             (Some((host, _)), Some((scheme, _)), Some((_, port)))
                 if self.listen.ip().is_unspecified() =>
@@ -348,9 +348,9 @@ impl CoordinatorConfig {
         let private = [self.git_dir(), self.secrets_dir()];
         let is_shared = private.iter().any(|dir| dir.starts_with(&self.store_dir));
         if self.tls.is_some() && self.store.is_none() && is_shared && !is_accepted {
-            let found = self.store_dir.display();
+            let store_display = self.store_dir.display();
             advice.push(format!(
-                "Hosted repositories, secrets or the signing key are in {found}, which workers that share the store can read. Stop the members, run `oast operator move-private --config FILE --to FOLDER` on one of them, and set `private_dir` on each, with no `git_dir` or `secrets_dir` in the store. Where no worker shares the store, set it to {found}."
+                "Hosted repositories, secrets or the signing key are in {store_display}, which workers that share the store can read. Stop the members, run `oast operator move-private --config FILE --to FOLDER` on one of them, and set `private_dir` on each, with no `git_dir` or `secrets_dir` in the store. Where no worker shares the store, set it to {store_display}."
             ));
         }
         advice.extend(self.sign_in.iter().flat_map(OidcConfig::advice));
@@ -404,9 +404,9 @@ impl CoordinatorConfig {
 
 impl Validate for CoordinatorConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
-        let named = oast_model::names::check(&self.farm);
+        let name_check = oast_model::names::check(&self.farm);
         problems.require(
-            named.is_ok(),
+            name_check.is_ok(),
             "farm",
             "must be a name such as `acme` (a-z, 0-9, -)",
         );

@@ -154,8 +154,8 @@ impl LeaderExporter {
     async fn propose(&self, change: ExportChange) -> bool {
         let target = self.target;
         let command = Command::ChangeExport { target, change };
-        let written = self.api.farm.write_as_leader(command).await;
+        let write_result = self.api.farm.write_as_leader(command).await;
         let failed = |error: &_| debug!(%error, "Failed to record an export; will retry.");
-        written.inspect_err(failed).is_ok()
+        write_result.inspect_err(failed).is_ok()
     }
 }

@@ -32,11 +32,15 @@ pub enum WhoError {
 
 /// The address that other members connect to.
 pub fn own_address(config: &CoordinatorConfig) -> String {
-    let listed = config.peers.get(&config.member.to_string()).cloned();
-    config.advertise.clone().or(listed).unwrap_or_else(|| {
-        let farm = config.tls.as_ref().map(|tls| tls.listen);
-        farm.unwrap_or(config.listen).to_string()
-    })
+    let peer_address = config.peers.get(&config.member.to_string()).cloned();
+    config
+        .advertise
+        .clone()
+        .or(peer_address)
+        .unwrap_or_else(|| {
+            let farm = config.tls.as_ref().map(|tls| tls.listen);
+            farm.unwrap_or(config.listen).to_string()
+        })
 }
 
 /// Determines this member's identity, asking the cluster if necessary.
@@ -87,10 +91,10 @@ pub async fn membership(
 
 fn stamp(directory: &Path) -> Result<u64, FileIoError> {
     let path = directory.join(STAMP);
-    let kept = disk::read_text(&path)?;
+    let saved_stamp = disk::read_text(&path)?;
     // A torn stamp was never sent to a peer.
-    let kept = kept.and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
-    if let Some(stamp) = kept.filter(|stamp| *stamp != 0) {
+    let saved_stamp = saved_stamp.and_then(|text| u64::from_str_radix(text.trim(), 16).ok());
+    if let Some(stamp) = saved_stamp.filter(|stamp| *stamp != 0) {
         return Ok(stamp);
     }
     let stamp = random::number().max(1);

@@ -124,10 +124,10 @@ struct TurnPacer {
 
 impl TurnPacer {
     /// How long to sleep after a turn.
-    fn after(&mut self, began: Duration, ended: Duration) -> Option<Duration> {
-        let took = ended.saturating_sub(began);
+    fn after(&mut self, began: Duration, ended_at: Duration) -> Option<Duration> {
+        let took = ended_at.saturating_sub(began);
         self.rested = self.rested.max(began) + took * (1 + REST);
-        let owed = self.rested.saturating_sub(ended);
+        let owed = self.rested.saturating_sub(ended_at);
         (owed >= REST_AT_ONCE).then_some(owed)
     }
 }
@@ -411,7 +411,7 @@ impl LeaderService {
             .farm
             .write_many_as_leader(proposals.iter().map(|(_, command)| command));
         let view = self.farm.view();
-        let mut asked: Vec<Option<PendingProposal>> = proposals
+        let mut pending: Vec<Option<PendingProposal>> = proposals
             .into_iter()
             .map(|(key, command)| {
                 let ready = match key {
@@ -442,7 +442,7 @@ impl LeaderService {
                                 kind,
                                 ready,
                                 replacements,
-                            } = asked.get_mut(place)?.take()?;
+                            } = pending.get_mut(place)?.take()?;
                             let outcome = proposal_outcome(kind, result);
                             if outcome == ProposalOutcome::Applied {
                                 leader
@@ -457,8 +457,9 @@ impl LeaderService {
                         .collect();
                     if over {
                         // Every proposal must get an outcome, or it would never be retried.
-                        let rest = asked.drain(..).flatten();
-                        answers.extend(rest.map(|asked| (asked.key, ProposalOutcome::NotApplied)));
+                        let rest = pending.drain(..).flatten();
+                        answers
+                            .extend(rest.map(|pending| (pending.key, ProposalOutcome::NotApplied)));
                     }
                     leader.record_outcomes(&answers);
                     if over {
@@ -540,8 +541,10 @@ impl LeaderSight for LeaderService {
 
     fn release_figures(&self, fleet: &FleetName) -> Vec<ReleaseFigures> {
         let reconciler = self.reconciler();
-        let seen = reconciler.term_state().observation(fleet);
-        seen.map(|seen| seen.releases.clone()).unwrap_or_default()
+        let observation = reconciler.term_state().observation(fleet);
+        observation
+            .map(|observation| observation.releases.clone())
+            .unwrap_or_default()
     }
 
     fn sessions(&self) -> Vec<SchedulableWorker> {

@@ -298,12 +298,12 @@ impl LedgerClient {
 
     /// The state with everything that was acknowledged before the call.
     pub async fn read(&self) -> Result<FarmView, LedgerReadError> {
-        let asked = self.clock.monotonic();
+        let requested_at = self.clock.monotonic();
         match timeout(&*self.clock, READ_DEADLINE, self.handle.read_barrier()).await {
             Ok(done) => {
                 done?;
-                let asked = u64::try_from(asked.as_micros()).unwrap_or(u64::MAX - 1);
-                self.fresh.fetch_max(asked + 1, Ordering::Relaxed);
+                let requested_at = u64::try_from(requested_at.as_micros()).unwrap_or(u64::MAX - 1);
+                self.fresh.fetch_max(requested_at + 1, Ordering::Relaxed);
                 Ok(self.view())
             }
             Err(_) => Err(ReplicaReadError::Unavailable.into()),
@@ -312,9 +312,9 @@ impl LedgerClient {
 
     /// The staleness bound of the local state, if a read has ever succeeded.
     pub fn age(&self) -> Option<Duration> {
-        let asked = self.fresh.load(Ordering::Relaxed).checked_sub(1)?;
+        let requested_at = self.fresh.load(Ordering::Relaxed).checked_sub(1)?;
         let now = self.clock.monotonic();
-        Some(now.saturating_sub(Duration::from_micros(asked)))
+        Some(now.saturating_sub(Duration::from_micros(requested_at)))
     }
 
     /// Returns a view that is at least as fresh as `patience` requires.
@@ -365,7 +365,7 @@ impl LedgerClient {
             return Ok(view);
         }
         let mut changes = self.changes();
-        let seen = async {
+        let catch_up = async {
             loop {
                 changes.mark_unchanged();
                 let view = self.view();
@@ -377,7 +377,7 @@ impl LedgerClient {
                 }
             }
         };
-        timeout(&*self.clock, READ_DEADLINE, seen)
+        timeout(&*self.clock, READ_DEADLINE, catch_up)
             .await
             .unwrap_or(Err(ReplicaReadError::Unavailable.into()))
     }

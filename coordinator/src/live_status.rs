@@ -33,11 +33,11 @@ impl StatusReader<'_> {
 
     /// What an open rollout is waiting for.
     pub(crate) fn wait(&self, rollout: &Rollout) -> Option<RolloutWait> {
-        let seen = self.observation(&rollout.fleet);
+        let observation = self.observation(&rollout.fleet);
         let around = WaitContext {
             frozen: self.ledger.frozen(&rollout.fleet),
             windows: &windows(&rollout.gates, self.now),
-            seen: seen.as_ref(),
+            seen: observation.as_ref(),
             now: self.now,
         };
         RolloutWait::of(rollout, &around)
@@ -49,9 +49,9 @@ impl StatusReader<'_> {
 
     pub(crate) fn run(&self, run: &Run) -> StatusSummary {
         // A queued request is held up by whatever holds up the rollout before it.
-        let wanted = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
-        let before = wanted.filter_map(|wanted| {
-            let fleet = self.ledger.fleets().get(&wanted.fleet)?;
+        let rollout_targets = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
+        let before = rollout_targets.filter_map(|rollout_targets| {
+            let fleet = self.ledger.fleets().get(&rollout_targets.fleet)?;
             let is_queued = fleet.requested.as_ref()?.run == Some(run.id);
             fleet.active.filter(|_| is_queued)
         });
@@ -62,9 +62,13 @@ impl StatusReader<'_> {
     }
 
     /// The caller passes the observation, so that the counts match the instances that it lists.
-    pub(crate) fn fleet(&self, fleet: &FleetRecord, seen: Option<&ObservedFleet>) -> FleetStatus {
+    pub(crate) fn fleet(
+        &self,
+        fleet: &FleetRecord,
+        observation: Option<&ObservedFleet>,
+    ) -> FleetStatus {
         let active = fleet.active.and_then(|id| self.ledger.rollouts().get(&id));
         let active = active.map(|rollout| (rollout, self.rollout(rollout)));
-        status::of_fleet(self.ledger, fleet, seen, active)
+        status::of_fleet(self.ledger, fleet, observation, active)
     }
 }

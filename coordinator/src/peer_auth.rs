@@ -78,8 +78,10 @@ pub fn worker<T>(
     farm: &LedgerClient,
     request: &tonic::Request<T>,
 ) -> Result<Option<CertificateName>, Status> {
-    let shown = request.extensions().get::<CertificateName>();
-    if let Some(worker) = shown.filter(|shown| shown.role() == CertificateRole::Worker) {
+    let certificate_name = request.extensions().get::<CertificateName>();
+    if let Some(worker) = certificate_name
+        .filter(|certificate_name| certificate_name.role() == CertificateRole::Worker)
+    {
         if let Some(why) = farm.view().why_removed(worker.name()) {
             return Err(Status::permission_denied(why));
         }
@@ -112,9 +114,10 @@ pub async fn authorize_metrics(
     if request.uri().path() != "/metrics" {
         return next.run(request).await;
     }
-    let shown = request.headers().get(AUTHORIZATION);
-    let shown = shown.and_then(|shown| shown.to_str().ok()?.strip_prefix("Bearer "));
-    match shown.is_some_and(|token| reads_all(&farm.view(), token, farm.clock().wall())) {
+    let authorization = request.headers().get(AUTHORIZATION);
+    let authorization = authorization
+        .and_then(|authorization| authorization.to_str().ok()?.strip_prefix("Bearer "));
+    match authorization.is_some_and(|token| reads_all(&farm.view(), token, farm.clock().wall())) {
         true => next.run(request).await,
         false => {
             let why =

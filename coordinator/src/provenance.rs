@@ -101,7 +101,7 @@ impl ProvenanceSigner {
             .flat_map(|bills| [(CYCLONEDX, bills.cyclonedx), (SPDX, bills.spdx)])
             .collect();
         // One after the other, each would cost two round trips to an account.
-        let wanted: Vec<(Digest, u64)> = (bills.iter().map(|(_, blob)| (*blob, SBOM_MAX)))
+        let blob_limits: Vec<(Digest, u64)> = (bills.iter().map(|(_, blob)| (*blob, SBOM_MAX)))
             .chain(case.layers.iter().map(|(blob, _)| (*blob, RECORD_MAX)))
             .chain(
                 case.stage_layers
@@ -109,9 +109,10 @@ impl ProvenanceSigner {
                     .map(|step| (step.layer.manifest, RECORD_MAX)),
             )
             .collect();
-        let addresses = wanted.iter().map(|(blob, _)| *blob);
-        let read: BTreeMap<Digest, Vec<u8>> =
-            addresses.zip(self.store.read_blobs(&wanted)?).collect();
+        let addresses = blob_limits.iter().map(|(blob, _)| *blob);
+        let read: BTreeMap<Digest, Vec<u8>> = addresses
+            .zip(self.store.read_blobs(&blob_limits)?)
+            .collect();
         for (name, blob) in bills {
             subject.push(ResourceDescriptor::new(
                 name,
@@ -156,11 +157,11 @@ impl ProvenanceSigner {
         place: &str,
         address: Digest,
         record: &[u8],
-        known: Option<CachedLayer>,
+        cached_layer: Option<CachedLayer>,
     ) -> Result<ResourceDescriptor, ProvenanceError> {
         let record: LayerSummary =
             serde_json::from_slice(record).map_err(|_| ProvenanceError::Layer(address))?;
-        let title = known.as_ref().map(|layer| layer.title.as_str());
+        let title = cached_layer.as_ref().map(|layer| layer.title.as_str());
         let mut layer = ResourceDescriptor::new(
             &format!("{place}: {}", title.unwrap_or("of unknown title")),
             ADDRESS,
@@ -172,10 +173,10 @@ impl ProvenanceSigner {
                 .annotations
                 .insert("inputs".to_owned(), json!(record.inputs));
         }
-        if let Some(known) = known {
+        if let Some(cached_layer) = cached_layer {
             layer
                 .annotations
-                .insert("worker".to_owned(), known.worker.as_str().into());
+                .insert("worker".to_owned(), cached_layer.worker.as_str().into());
         }
         Ok(layer)
     }

@@ -158,16 +158,16 @@ impl HistoryPruner {
             .tasks
             .blocking("read-history", move || read(&*history, first))
             .await;
-        let (found, next) = read.map_err(|_| PieceError::Lost)??;
+        let (candidates, next) = read.map_err(|_| PieceError::Lost)??;
         if next == first {
             return Ok(false);
         }
-        self.trim_audit(&found.noted).await;
-        let mut left = &found.ended[..];
+        self.trim_audit(&candidates.noted).await;
+        let mut left = &candidates.ended[..];
         while !left.is_empty() {
             let now = self.clock.wall();
-            let (pruned, looked) = at.sweep.select_expired(view, &self.policy, left, now);
-            left = &left[looked..];
+            let (pruned, examined_count) = at.sweep.select_expired(view, &self.policy, left, now);
+            left = &left[examined_count..];
             if pruned.is_empty() {
                 continue;
             }
@@ -192,10 +192,12 @@ impl HistoryPruner {
 }
 
 impl HistoryPruner {
-    async fn trim_audit(&self, noted: &[AuditCandidate]) {
+    async fn trim_audit(&self, audit_candidates: &[AuditCandidate]) {
         let Some(days) = self.audit_days else { return };
         // Each command advances the start of the audit log.
-        while let Some(command) = old_audits(&self.farm.view(), days, noted, self.clock.wall()) {
+        while let Some(command) =
+            old_audits(&self.farm.view(), days, audit_candidates, self.clock.wall())
+        {
             if let Err(error) = self.farm.write_as_leader(command).await {
                 warn!(%error, "Old audit records were not removed; will retry in the next sweep.");
                 return;

@@ -371,8 +371,9 @@ async fn run_member(
     let collecting = collector.run(shutdown.clone());
     tasks.spawn("collect-artifacts", TaskPolicy::SERVICE, collecting);
     gauges::publish(&metrics, &farm, &leader);
-    let ended = gauges::ended::count(&metrics, farm.clone(), tasks.clone(), shutdown.clone());
-    tasks.spawn("ended-work", TaskPolicy::SERVICE, ended);
+    let ended_counter =
+        gauges::ended::count(&metrics, farm.clone(), tasks.clone(), shutdown.clone());
+    tasks.spawn("ended-work", TaskPolicy::SERVICE, ended_counter);
     let keeper = version::run(farm.clone(), supported, shutdown.clone());
     tasks.spawn("cluster-version", TaskPolicy::SERVICE, keeper);
     let backups = BackupService::new(
@@ -482,7 +483,7 @@ async fn run_member(
         let service = tonic::service::Routes::new(CertificatesServer::new(service));
         own = own.merge(service.into_axum_router().reset_fallback());
     }
-    let answered = ports::InternalServices {
+    let internal_services = ports::InternalServices {
         own,
         passed_on: api.clone().merge(health.clone()),
     };
@@ -501,7 +502,7 @@ async fn run_member(
     };
     let people = api.merge(hosted).merge(scraped);
     ports
-        .serve(people, shortcut, answered, &serving)
+        .serve(people, shortcut, internal_services, &serving)
         .map_err(RunError::Start)?;
     info!(member = handle.member(), farm = %config.farm, address = %config.listen, "The member is running.");
 
@@ -554,12 +555,12 @@ fn peer_routes(
     farm: &LedgerClient,
     tasks: &TaskRegistry,
 ) -> Result<axum::Router, RunError> {
-    let wanted = Secret::new(format!("Bearer {}", read_peer_token(config)?.expose()));
-    let wanted = Arc::new(wanted);
+    let expected_header = Secret::new(format!("Bearer {}", read_peer_token(config)?.expose()));
+    let expected_header = Arc::new(expected_header);
     let check = move |request: tonic::Request<()>| {
-        let shown = request.metadata().get("authorization");
-        match shown {
-            Some(shown) if wanted.matches(shown.as_bytes()) => Ok(request),
+        let authorization = request.metadata().get("authorization");
+        match authorization {
+            Some(authorization) if expected_header.matches(authorization.as_bytes()) => Ok(request),
             _ => Err(tonic::Status::unauthenticated(
                 "this port is for members of the farm",
             )),

@@ -466,8 +466,8 @@ impl FolderGate {
                 let _thread = thread;
                 work()
             };
-            let done = tasks.blocking(name, counted).await;
-            done.map_err(|lost| failing(lost.to_string()))
+            let result = tasks.blocking(name, counted).await;
+            result.map_err(|lost| failing(lost.to_string()))
         };
         self.unless_hanging(running).await?
     }

@@ -158,10 +158,10 @@ pub fn not_found(kind: &str, name: impl std::fmt::Display) -> Status {
 pub fn not_found_near<N: AsRef<str>>(
     kind: &str,
     name: &str,
-    known: impl IntoIterator<Item = N>,
+    known_names: impl IntoIterator<Item = N>,
 ) -> Status {
-    let known: Vec<N> = known.into_iter().collect();
-    match suggest::nearest(name, known.iter().map(AsRef::as_ref)) {
+    let known_names: Vec<N> = known_names.into_iter().collect();
+    match suggest::nearest(name, known_names.iter().map(AsRef::as_ref)) {
         Some(near) => {
             let message = format!("there is no {kind} `{name}`, did you mean `{near}`?");
             error(Code::NotFound, "NOT_FOUND", message)

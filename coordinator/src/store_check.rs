@@ -97,32 +97,32 @@ pub(crate) fn survey(
     while !next.is_empty() {
         let round: Vec<ArtifactRef> = next.into_iter().collect();
         for_each_parallel(&round, |artifact| check.expand(*artifact))?;
-        let found = check.found();
-        let below = found.artifacts.values().filter_map(|one| one.below);
+        let findings = check.found();
+        let below = findings.artifacts.values().filter_map(|one| one.below);
         next = below
-            .filter(|one| !found.artifacts.contains_key(one))
+            .filter(|one| !findings.artifacts.contains_key(one))
             .collect();
     }
     check.examine(depth)?;
-    let found = check.found();
+    let findings = check.found();
     let mut faults = BTreeMap::new();
     // Many users share a layer, and most artifacts are whole.
-    let artifacts = found.artifacts.iter();
-    let of_artifact = artifacts.map(|(artifact, parts)| (*artifact, found.faults_of(parts)));
+    let artifacts = findings.artifacts.iter();
+    let of_artifact = artifacts.map(|(artifact, parts)| (*artifact, findings.faults_of(parts)));
     let of_artifact: BTreeMap<ArtifactRef, ObjectFaults> = of_artifact.collect();
     for (user, artifacts) in needs {
         let mut own = ObjectFaults::new();
         for top in artifacts {
             // A layer's address covers the one below, so the chain has no cycle.
-            let chain = std::iter::successors(Some(*top), |one| found.artifacts[one].below);
+            let chain = std::iter::successors(Some(*top), |one| findings.artifacts[one].below);
             own.extend(chain.flat_map(|artifact| &of_artifact[&artifact]));
         }
         if !own.is_empty() {
             faults.insert(user.clone(), own);
         }
     }
-    let mut whole = found.objects.clone();
-    whole.retain(|object| !found.faults.contains_key(object));
+    let mut whole = findings.objects.clone();
+    whole.retain(|object| !findings.faults.contains_key(object));
     Ok((faults, whole))
 }
 
@@ -212,27 +212,27 @@ impl StoreWalk<'_> {
         let note = |chunk, len| lengths.push((StoreObject::Chunk(chunk), len));
         match self.store.contents_with_lengths(artifact, note) {
             Ok(contents) => {
-                let mut found = self.found();
+                let mut findings = self.found();
                 for (chunk, len) in lengths {
-                    found.note_length(chunk, len);
+                    findings.note_length(chunk, len);
                 }
                 let objects = contents.objects().iter();
-                parts.objects = objects.map(|object| found.number(*object)).collect();
+                parts.objects = objects.map(|object| findings.number(*object)).collect();
                 parts.below = contents.below;
             }
             // Without that object, the others cannot be known.
             Err(ContentsError::Store(err) | ContentsError::Tree(TreeError::Store(err))) => {
-                let ((object, fault), mut found) = (classify(err)?, self.found());
-                found.note(object, fault);
-                parts.objects = vec![found.number(object)];
+                let ((object, fault), mut findings) = (classify(err)?, self.found());
+                findings.note(object, fault);
+                parts.objects = vec![findings.number(object)];
             }
             // Its bytes are intact but list nothing, as in the layers of an Azure VM.
             Err(_) => parts.below = Some(ArtifactRef::Blob(artifact.address())),
         }
-        let mut found = self.found();
-        found.artifacts.insert(artifact, parts);
-        let known = found.objects.len() as u64;
-        self.progress.objects.store(known, Ordering::Relaxed);
+        let mut findings = self.found();
+        findings.artifacts.insert(artifact, parts);
+        let object_count = findings.objects.len() as u64;
+        self.progress.objects.store(object_count, Ordering::Relaxed);
         Ok(())
     }
 
@@ -242,12 +242,12 @@ impl StoreWalk<'_> {
         let (backend, checked) = (self.store.backend(), &self.progress.checked);
         if depth == CheckDepth::Presence {
             for prefix in ["manifests/", "chunks/"] {
-                let listed = backend.list(prefix, &mut |page| {
-                    let found = self.found();
+                let list_result = backend.list(prefix, &mut |page| {
+                    let findings = self.found();
                     // An object with an impossible size stays, and is read.
                     let names = page.iter().map(|one| {
                         let object = StoreObject::from_name(&one.name);
-                        object.filter(|object| found.may_have_size(*object, one.size))
+                        object.filter(|object| findings.may_have_size(*object, one.size))
                     });
                     let needed = names.flatten().filter(|object| left.remove(object));
                     checked.fetch_add(needed.count() as u64, Ordering::Relaxed);
@@ -256,7 +256,7 @@ impl StoreWalk<'_> {
                         false => ControlFlow::Continue(()),
                     }
                 });
-                listed.map_err(StoreError::from)?;
+                list_result.map_err(StoreError::from)?;
             }
         }
         // A listing can overlook what moves meanwhile, so only a read proves that one is missing.

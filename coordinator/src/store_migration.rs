@@ -161,10 +161,10 @@ pub(crate) fn drive(
 ) -> MigrationProgress {
     let (progress, tasks) = (MigrationProgress::default(), parts.tasks.clone());
     let remaining = metrics.gauge(Metric::StoreMigrationRemainingBytes);
-    let (farm, shown) = (parts.farm.clone(), progress.clone());
+    let (farm, shared_progress) = (parts.farm.clone(), progress.clone());
     metrics.on_scrape(move || {
         let is_active = farm.leading().is_some() && farm.view().is_store_migrating();
-        let figures = shown.lock();
+        let figures = shared_progress.lock();
         let left = figures.total.bytes.saturating_sub(figures.verified.bytes);
         remaining.set(if is_active { left } else { 0 });
     });
@@ -188,36 +188,37 @@ pub(crate) fn obstacles(
     if matches!(phase, MigrationPhase::Cancelled | MigrationPhase::Failed) {
         return Vec::new();
     }
-    let (own, heard) = (
+    let (own, responsive_members) = (
         farm.handle().member(),
         farm.status().borrow().answered.clone(),
     );
-    let mut found = Vec::new();
+    let mut obstacles = Vec::new();
     for member in version::members(farm).into_keys() {
         let is_confirmed = migration.confirmed.contains(&member);
-        let is_silent = member != own && !heard.contains(&member);
+        let is_silent = member != own && !responsive_members.contains(&member);
         // Pushes wait during the switch, so it must not begin while a member is down.
         if is_silent && (!is_confirmed || phase == MigrationPhase::Copying) {
-            found.push(format!(
+            obstacles.push(format!(
                 "member {member}, which is not responding: start it, or remove it from the cluster"
             ));
         } else if !is_confirmed {
-            found.push(format!(
+            obstacles.push(format!(
                 "member {member} to confirm the phase: if this takes too long, check its log"
             ));
         }
     }
     if matches!(phase, MigrationPhase::Checking | MigrationPhase::Copying) {
         let workers = leader.folder_workers().into_iter();
-        found.extend(workers.map(|(worker, why)| format!("worker {worker}: {why}")));
+        obstacles.extend(workers.map(|(worker, why)| format!("worker {worker}: {why}")));
         if view.keyring().private_key.is_none() {
-            found.push("the import of the signing key from the folder: run `oast doctor`".into());
+            obstacles
+                .push("the import of the signing key from the folder: run `oast doctor`".into());
         }
-        found.extend(view.secrets_in_files().map(|(team, name, _)| {
+        obstacles.extend(view.secrets_in_files().map(|(team, name, _)| {
             format!("secret {team}/{name}, which is only in the folder: set or delete it")
         }));
     }
-    found
+    obstacles
 }
 
 /// The id that the container must carry, and the cluster that must own it.

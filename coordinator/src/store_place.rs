@@ -44,8 +44,8 @@ pub struct ConfiguredStore {
 /// folder and account, so that no edit of a configuration can split a farm.
 pub fn current_place(configured: &ConfiguredStore, ledger: &Ledger) -> StorePlace {
     let is_new = ledger.farm().store.is_none();
-    let wanted = configured.account.as_deref().filter(|_| is_new);
-    match ledger.store_account().or(wanted) {
+    let configured_account = configured.account.as_deref().filter(|_| is_new);
+    match ledger.store_account().or(configured_account) {
         Some(url) => StorePlace::Account(url.to_owned()),
         None => StorePlace::Folder(configured.folder.clone()),
     }

@@ -20,10 +20,10 @@ pub fn hash(token: &str) -> String {
 
 /// The principal of a token; None if it is unknown or expired.
 pub fn holder(view: &Ledger, token: &str, now: Timestamp) -> Option<Principal> {
-    let known = view
+    let token_record = view
         .token(&hash(token))
-        .filter(|known| !known.is_expired(now));
-    view.holder(known?)
+        .filter(|token_record| !token_record.is_expired(now));
+    view.holder(token_record?)
 }
 
 /// The hashes of tokens whose use is not recorded yet. Clones share the set.
@@ -42,8 +42,8 @@ impl TokenUses {
     /// Removes as many as fit into one command. Another member may have recorded some meanwhile.
     pub fn take(&self, view: &Ledger, now: Timestamp) -> BTreeSet<String> {
         let mut hashes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken = std::iter::from_fn(|| hashes.pop_first());
-        let due = taken.filter(|hash| is_use_due(view, hash, now));
+        let batch = std::iter::from_fn(|| hashes.pop_first());
+        let due = batch.filter(|hash| is_use_due(view, hash, now));
         due.take(TOKEN_USES_MAX).collect()
     }
 }

@@ -20,12 +20,12 @@ static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
 
 impl MemberAddress {
     fn intern(text: &str) -> MemberAddress {
-        let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(text) = known.get(text) {
+        let mut interned_names = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(text) = interned_names.get(text) {
             return MemberAddress(text);
         }
         let text: &'static str = Box::leak(text.into());
-        known.insert(text);
+        interned_names.insert(text);
         MemberAddress(text)
     }
 
@@ -55,24 +55,26 @@ impl FromStr for MemberAddress {
 
     /// Parses the format of `--coordinator` and `OAST_ADDR`.
     fn from_str(text: &str) -> Result<MemberAddress, String> {
-        let written = text.trim();
-        let address = written
+        let trimmed_text = text.trim();
+        let address = trimmed_text
             .strip_prefix("https://")
-            .or_else(|| written.strip_prefix("http://"))
-            .unwrap_or(written)
+            .or_else(|| trimmed_text.strip_prefix("http://"))
+            .unwrap_or(trimmed_text)
             .trim_end_matches('/');
         let port = address.rsplit_once(':');
         let port = port.map(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
         if port != Some(true) || address.parse::<IpAddr>().is_ok() {
             return Err(format!(
-                "`{written}` has no port: write it as member-1.example.com:7444"
+                "`{trimmed_text}` has no port: write it as member-1.example.com:7444"
             ));
         }
         let plain =
             |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_' | ':' | '[' | ']');
         match address.chars().all(plain) {
             true => Ok(MemberAddress::intern(address)),
-            false => Err(format!("`{written}` is not an address: write host:port")),
+            false => Err(format!(
+                "`{trimmed_text}` is not an address: write host:port"
+            )),
         }
     }
 }

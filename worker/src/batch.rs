@@ -132,7 +132,7 @@ impl BatchExecutor {
         attempt: &TaskAttempt,
         batch: &AssignedBatch,
     ) -> Result<BatchOutput, AttemptError> {
-        let (tell, seen) = watch::channel(None);
+        let (tell, observations) = watch::channel(None);
         let (tell_outage, outage) = watch::channel(None);
         let (provider, token) = (self.provider.clone(), attempt.lease.token);
         let work = BatchContext {
@@ -143,7 +143,7 @@ impl BatchExecutor {
             attempt,
             batch,
             image: batch.image.as_ref().map(image_ref),
-            seen,
+            seen: observations,
             outage,
         };
         tokio::select! {
@@ -208,12 +208,12 @@ impl BatchContext<'_> {
             };
             doing.push(InstanceReplacement::new(&self, name, place).run().boxed());
         }
-        let done = join_all(doing).await;
+        let results = join_all(doing).await;
         let mut output = BatchOutput {
             instances: Vec::new(),
             readings: Vec::new(),
         };
-        for result in done {
+        for result in results {
             let (instance, readings) = result?;
             output.instances.push(instance);
             output.readings.extend(readings);
@@ -283,15 +283,15 @@ impl BatchContext<'_> {
 
     async fn ensure_sets(&self) -> Result<(), AttemptError> {
         let fleet = &self.batch.fleet;
-        let mut seen = self.seen.clone();
+        let mut observations = self.seen.clone();
         let deadline = self.batch.healthy_deadline;
         let observed = timeout(
             &*self.executor.clock,
             deadline,
-            seen.wait_for(Option::is_some),
+            observations.wait_for(Option::is_some),
         );
         let observed = match observed.await {
-            Ok(Ok(seen)) => seen.clone().unwrap_or_default(),
+            Ok(Ok(observations)) => observations.clone().unwrap_or_default(),
             _ => return Err(self.provider_unavailable()),
         };
         // A set is checked against the permanent copy, and never refers to a temporary one.
@@ -303,10 +303,14 @@ impl BatchContext<'_> {
         });
         for set in &fleet.sets {
             let name = cloud_set(fleet, set);
-            let known = observed.sets.iter().find(|known| known.name == name);
+            let observed_set = observed
+                .sets
+                .iter()
+                .find(|observed_set| observed_set.name == name);
             // Never use this batch's version, which is not validated yet.
             let model = self.batch.good.as_ref().map(image_ref);
-            let model = model.or_else(|| known.and_then(|known| known.model.clone()));
+            let model =
+                model.or_else(|| observed_set.and_then(|observed_set| observed_set.model.clone()));
             let spec = SetSpec {
                 first: first.clone(),
                 tags: team_tags(&self.attempt.cache_owner),

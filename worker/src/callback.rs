@@ -62,10 +62,10 @@ impl LeaderCall {
             drop(to);
             std::future::pending::<()>().await;
         };
-        let heard = async { while let Ok(Some(_)) = from.message().await {} };
+        let drain = async { while let Ok(Some(_)) = from.message().await {} };
         tokio::select! {
             () = sending => {}
-            _ = timeout(clock, LONGEST, heard) => {}
+            _ = timeout(clock, LONGEST, drain) => {}
         }
     }
 }

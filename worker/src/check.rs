@@ -116,7 +116,7 @@ pub fn name(check: &ImageCheck) -> String {
     }
 }
 
-/// Waits up to `limit` until the machine passes every check. `told` receives one line per passed
+/// Waits up to `limit` until the machine passes every check. `on_progress` receives one line per passed
 /// check.
 ///
 /// # Errors
@@ -126,13 +126,13 @@ pub async fn pass(
     machine: &CheckTarget,
     checks: &[ImageCheck],
     limit: Duration,
-    mut told: impl FnMut(String),
+    mut on_progress: impl FnMut(String),
 ) -> Result<(), UnmetCheck> {
     let began = clock.monotonic();
     let since = || clock.monotonic().saturating_sub(began);
     let is_closed = |check: &&ImageCheck| matches!(check, ImageCheck::Closed { .. });
     let (closed, open): (Vec<&ImageCheck>, Vec<&ImageCheck>) = checks.iter().partition(is_closed);
-    let named: Vec<&str> = checks.iter().filter_map(unit).collect();
+    let unit_names: Vec<&str> = checks.iter().filter_map(unit).collect();
     let mut settled = None;
     let mut health = None;
     for check in open.into_iter().chain(closed) {
@@ -147,18 +147,18 @@ pub async fn pass(
         let mut last = "no response".to_owned();
         loop {
             let left = limit.saturating_sub(since());
-            let asked = since();
+            let attempt_start = since();
             let Ok(look) = timeout(clock, left, try_check(clock, machine, check)).await else {
                 return Err(unmet(clock, machine, check, last, since()).await);
             };
             // Send few extra queries to a machine that responds slowly.
-            let took = since().saturating_sub(asked);
+            let took = since().saturating_sub(attempt_start);
             let due = *health.get_or_insert_with(|| since() + HEALTH.max(10 * took));
             let settles;
             match look {
                 CheckResult::Good(said) => {
                     let seconds = since().as_secs_f64();
-                    told(format!("{}: {said} after {seconds:.1} s", name(check)));
+                    on_progress(format!("{}: {said} after {seconds:.1} s", name(check)));
                     break;
                 }
                 CheckResult::Wrong(said) => {
@@ -178,12 +178,12 @@ pub async fn pass(
                 return Err(unmet(clock, machine, check, last, since()).await);
             }
             if since() >= due {
-                let asked = since();
-                let left = limit.saturating_sub(asked);
+                let attempt_start = since();
+                let left = limit.saturating_sub(attempt_start);
                 let ailing = units::failing_units(clock, machine, left).await;
                 if ailing
                     .iter()
-                    .any(|ill| named.iter().any(|unit| ill.is_named(unit)))
+                    .any(|ill| unit_names.iter().any(|unit| ill.is_named(unit)))
                 {
                     return Err(unmet(clock, machine, check, last, since()).await);
                 }
@@ -196,7 +196,7 @@ pub async fn pass(
                     }
                 }
                 // Slow checks are repeated less often.
-                health = Some(since() + HEALTH.max(10 * since().saturating_sub(asked)));
+                health = Some(since() + HEALTH.max(10 * since().saturating_sub(attempt_start)));
             }
             if settles {
                 if settled.is_none() && has_settled(clock, machine, left).await {
@@ -219,11 +219,11 @@ async fn unmet(
     clock: &dyn Clock,
     machine: &CheckTarget,
     check: &ImageCheck,
-    said: String,
+    message: String,
     after: Duration,
 ) -> UnmetCheck {
     let mut ailing = units::failing_units(clock, machine, units::LOOK).await;
-    if said.starts_with(FAILED) {
+    if message.starts_with(FAILED) {
         // The check's own message already has this unit's log lines.
         ailing.retain(|ill| !unit(check).is_some_and(|unit| ill.is_named(unit)));
     }
@@ -231,8 +231,8 @@ async fn unmet(
     UnmetCheck {
         check: name(check),
         said: match why.as_str() {
-            "" => said,
-            why => format!("{said}; {why}"),
+            "" => message,
+            why => format!("{message}; {why}"),
         },
         after,
     }

@@ -369,8 +369,8 @@ impl Validate for WorkerConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
         if let Err(why) = names::check(&self.name) {
             // The name is often the machine's hostname, which follows different rules.
-            let meant = respell(&self.name).map(|name| format!("; did you mean `{name}`?"));
-            let why = format!("{why}{}", meant.unwrap_or_default());
+            let suggestion = respell(&self.name).map(|name| format!("; did you mean `{name}`?"));
+            let why = format!("{why}{}", suggestion.unwrap_or_default());
             problems.require(false, "name", why);
         }
         let folders = [

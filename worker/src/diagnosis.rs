@@ -97,12 +97,12 @@ impl DiagnosisService {
         });
     }
 
-    async fn logs(&self, asked: &v1::TailFleetLogsRequest, call: &mut LeaderCall) -> Up {
+    async fn logs(&self, request: &v1::TailFleetLogsRequest, call: &mut LeaderCall) -> Up {
         let journals = WatchedJournals {
             observer: &self.observer,
-            fleet: &asked.fleet,
+            fleet: &request.fleet,
         };
-        let merger = LogMerger::new(&journals, asked, &*self.clock, &self.lines);
+        let merger = LogMerger::new(&journals, request, &*self.clock, &self.lines);
         tokio::select! {
             last = merger.run(&call.to) => last,
             // The leader sends nothing, so the user has disconnected.
@@ -110,11 +110,12 @@ impl DiagnosisService {
         }
     }
 
-    async fn exec(&self, asked: &v1::ExecRequest, call: &mut LeaderCall) -> Up {
-        let Some((daemons, machine)) = find(&self.observer, &asked.fleet, &asked.instance) else {
+    async fn exec(&self, request: &v1::ExecRequest, call: &mut LeaderCall) -> Up {
+        let Some((daemons, machine)) = find(&self.observer, &request.fleet, &request.instance)
+        else {
             return Up::Failed("it is not running".to_owned());
         };
-        let running = exec::run(&daemons, &machine, asked, &mut call.from, &call.to);
+        let running = exec::run(&daemons, &machine, request, &mut call.from, &call.to);
         match timeout(&*self.clock, LONGEST, running).await {
             Ok(Ok(code)) => Up::Exit(code),
             Ok(Err(why)) => Up::Failed(one_line(&why)),
@@ -167,11 +168,12 @@ impl FleetJournals for WatchedJournals<'_> {
     }
 
     fn read(&self, source: &JournalSource, query: GuestLogQuery) -> JournalStream<'_> {
-        let found = find(self.observer, self.fleet, &source.instance);
-        let found = found.filter(|(_, machine)| machine_id(machine) == source.machine);
+        let instance_entry = find(self.observer, self.fleet, &source.instance);
+        let instance_entry =
+            instance_entry.filter(|(_, machine)| machine_id(machine) == source.machine);
         let opening = async move {
-            let gone = || GuestError::Unreachable("it is not running".to_owned());
-            let (daemons, machine) = found.ok_or_else(gone)?;
+            let not_running_error = || GuestError::Unreachable("it is not running".to_owned());
+            let (daemons, machine) = instance_entry.ok_or_else(not_running_error)?;
             let call = daemons.open(&machine, &GuestRequest::Logs(query)).await?;
             Ok::<_, GuestError>(stream::try_unfold(call, next_frame))
         };

@@ -71,15 +71,19 @@ pub fn version_of(image: &ImageRef) -> Option<VersionRef> {
 /// The instances of the sets that a fleet declares, with the model's names.
 pub fn named_instances<'s>(
     fleet: &FleetSpec,
-    seen: &'s FleetObservation,
+    observation: &'s FleetObservation,
 ) -> Vec<(InstanceName, &'s InstanceObservation)> {
     let mut instances = Vec::new();
     for set in &fleet.sets {
         let cloud_name = cloud_set(fleet, set);
-        let Some(found) = seen.sets.iter().find(|found| found.name == cloud_name) else {
+        let Some(observed_set) = observation
+            .sets
+            .iter()
+            .find(|observed_set| observed_set.name == cloud_name)
+        else {
             continue;
         };
-        for instance in &found.instances {
+        for instance in &observed_set.instances {
             if let Ok(name) = InstanceName::new(format!("{}-{}", set.name, instance.id)) {
                 instances.push((name, instance));
             }
@@ -90,11 +94,13 @@ pub fn named_instances<'s>(
 
 /// Converts a provider's observation to the model's types. Sets and ids that the fleet does not
 /// declare are omitted.
-pub fn observation(fleet: &FleetSpec, seen: &FleetObservation) -> ObservedFleet {
-    let named = named_instances(fleet, seen).into_iter();
-    let mut instances: Vec<InstanceView> = named.map(|(name, seen)| view(name, seen)).collect();
+pub fn observation(fleet: &FleetSpec, observation: &FleetObservation) -> ObservedFleet {
+    let named_observations = named_instances(fleet, observation).into_iter();
+    let mut instances: Vec<InstanceView> = named_observations
+        .map(|(name, observation)| view(name, observation))
+        .collect();
     instances.sort_by(|a, b| a.name.cmp(&b.name));
-    let room = seen.room.iter().filter_map(|room| {
+    let room = observation.room.iter().filter_map(|room| {
         Some(RegionHeadroom {
             region: RegionName::new(room.region.as_str()).ok()?,
             instances: room.instances,
@@ -104,16 +110,16 @@ pub fn observation(fleet: &FleetSpec, seen: &FleetObservation) -> ObservedFleet 
     ObservedFleet {
         instances,
         room: room.collect(),
-        other_versions: other_versions(fleet, seen),
+        other_versions: other_versions(fleet, observation),
         ..ObservedFleet::default()
     }
 }
 
 /// A Uniform set cannot be changed once its model's image is deleted, even if it has no instances.
-fn other_versions(fleet: &FleetSpec, seen: &FleetObservation) -> Vec<VersionRef> {
+fn other_versions(fleet: &FleetSpec, observation: &FleetObservation) -> Vec<VersionRef> {
     let mode = fleet.azure.as_ref().map(|azure| azure.orchestration);
     let mut images: Vec<&ImageRef> = Vec::new();
-    for found in &seen.sets {
+    for found in &observation.sets {
         if mode == Some(OrchestrationMode::Uniform) {
             images.extend(&found.model);
         }
@@ -126,29 +132,33 @@ fn other_versions(fleet: &FleetSpec, seen: &FleetObservation) -> Vec<VersionRef>
     versions.into_iter().collect()
 }
 
-fn view(name: InstanceName, seen: &InstanceObservation) -> InstanceView {
+fn view(name: InstanceName, observation: &InstanceObservation) -> InstanceView {
     InstanceView {
         name,
-        version: version_of(&seen.image),
-        state: match seen.phase {
+        version: version_of(&observation.image),
+        state: match observation.phase {
             // An instance that is being deleted is about to be re-created.
             ProvisioningPhase::Creating | ProvisioningPhase::Deleting => InstanceState::Creating,
             // It has started, but has no health check result yet.
-            ProvisioningPhase::Running if seen.health == ProviderHealth::Initializing => {
+            ProvisioningPhase::Running if observation.health == ProviderHealth::Initializing => {
                 InstanceState::Creating
             }
             ProvisioningPhase::Running => InstanceState::Running,
             ProvisioningPhase::Stopped => InstanceState::Stopped,
             ProvisioningPhase::Failed => InstanceState::Failed,
         },
-        healthy: seen.health == ProviderHealth::Healthy,
-        in_rotation: seen.is_serving(),
-        direct: seen.direct,
-        replaced: seen.replaced,
-        note: seen.rejection.as_ref().unwrap_or(&seen.note).clone(),
-        zone: seen.zone.clone(),
-        protected: seen.protected.clone(),
-        logs: seen.logs.clone(),
+        healthy: observation.health == ProviderHealth::Healthy,
+        in_rotation: observation.is_serving(),
+        direct: observation.direct,
+        replaced: observation.replaced,
+        note: observation
+            .rejection
+            .as_ref()
+            .unwrap_or(&observation.note)
+            .clone(),
+        zone: observation.zone.clone(),
+        protected: observation.protected.clone(),
+        logs: observation.logs.clone(),
         guest: None,
     }
 }

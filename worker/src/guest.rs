@@ -242,12 +242,12 @@ impl FleetDaemons {
         let (mut call, key, session) =
             within(self.clock(), CONNECT_MAX, self.connect(instance)).await?;
         let place = (instance.set.clone(), instance.id.clone());
-        let shown = ProvenKey {
+        let proven_key = ProvenKey {
             key,
             endpoint: instance.daemon.clone(),
             replaced: instance.replaced,
         };
-        let is_proven = self.client.proven().get(&place) == Some(&shown);
+        let is_proven = self.client.proven().get(&place) == Some(&proven_key);
         let challenge = (!is_proven).then(ProofChallenge::generate);
         let commitment = challenge.as_ref().map(ProofChallenge::commitment);
         let greeting = async {
@@ -274,7 +274,7 @@ impl FleetDaemons {
         if proven.len() >= PROVEN_MAX {
             proven.clear();
         }
-        proven.insert(place, shown);
+        proven.insert(place, proven_key);
         Ok(call)
     }
 

@@ -160,7 +160,7 @@ impl JoinOptions {
     pub async fn run(&self, clock: &SharedClock) -> Result<(), WorkerJoinError> {
         let dialer = MemberDialer::pinned(&self.ca_hash, clock.clone())?;
         let key = self.key()?;
-        let asked = wire::JoinRequest {
+        let request = wire::JoinRequest {
             token: self.token.expose().clone(),
             worker: self.worker.clone(),
             request_id: request_id(&key)?,
@@ -170,13 +170,13 @@ impl JoinOptions {
         let mut last = "no address was given".to_owned();
         loop {
             for address in &self.coordinators {
-                let said = timeout(
+                let response = timeout(
                     &**clock,
                     ANSWER,
-                    self.request_join(*address, &dialer, &asked, &key),
+                    self.request_join(*address, &dialer, &request, &key),
                 )
                 .await;
-                match said {
+                match response {
                     Ok(Ok(JoinReply::Joined(files))) => {
                         // An expired certificate may already exist.
                         files.replace(&self.folder)?;
@@ -219,7 +219,7 @@ impl JoinOptions {
         &self,
         address: MemberAddress,
         dialer: &MemberDialer,
-        asked: &wire::JoinRequest,
+        request: &wire::JoinRequest,
         key: &PrivateKey,
     ) -> Result<JoinReply, WorkerJoinError> {
         let channel = match channel(address, dialer).await {
@@ -229,7 +229,7 @@ impl JoinOptions {
             }
             Err(MemberUnreachable::Other(why)) => return Ok(JoinReply::Later(why)),
         };
-        let answer = match CertificatesClient::new(channel).join(asked.clone()).await {
+        let answer = match CertificatesClient::new(channel).join(request.clone()).await {
             Ok(answer) => answer.into_inner(),
             Err(status) => {
                 let reason = status.message().to_owned();

@@ -61,10 +61,10 @@ impl LeaderContact {
 
     /// The monotonic deadline for modifying shared resources.
     pub fn until(&self) -> Option<Duration> {
-        let heard = *self.heard.borrow();
+        let last_contact = *self.heard.borrow();
         // A lease shorter than two margins would never allow anything.
-        let margin = self.margin.min(heard.ttl / 2);
-        Some(heard.sent? + heard.ttl.saturating_sub(margin))
+        let margin = self.margin.min(last_contact.ttl / 2);
+        Some(last_contact.sent? + last_contact.ttl.saturating_sub(margin))
     }
 
     /// The remaining time for changes, if it is sufficient.
@@ -92,15 +92,15 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
-    /// A lease that ends when `ended` is cancelled.
+    /// A lease that ends when `end_token` is cancelled.
     pub fn new(
         token: LeaseToken,
-        ended: CancellationToken,
+        end_token: CancellationToken,
         contact: Arc<LeaderContact>,
     ) -> HeldLease {
         HeldLease {
             token,
-            ended,
+            ended: end_token,
             contact,
         }
     }
@@ -110,19 +110,19 @@ impl HeldLease {
     /// # Errors
     /// When the lease has been ended.
     pub async fn permit(&self) -> Result<Duration, LeaseEnded> {
-        let mut heard = self.contact.heard.subscribe();
+        let mut contact_updates = self.contact.heard.subscribe();
         loop {
             if self.ended.is_cancelled() {
                 return Err(LeaseEnded { token: self.token });
             }
-            heard.mark_unchanged();
+            contact_updates.mark_unchanged();
             if let Some(left) = self.contact.left() {
                 return Ok(left);
             }
             tokio::select! {
                 () = self.ended.cancelled() => {}
                 // The sender lives in `self.contact`, so it is never gone.
-                _ = heard.changed() => {}
+                _ = contact_updates.changed() => {}
             }
         }
     }

@@ -127,10 +127,10 @@ impl FleetObserver {
 
     /// Watches exactly these fleets from now on.
     pub fn watch(&self, fleets: Vec<wire::ObserveFleet>) {
-        let mut wanted = BTreeMap::new();
+        let mut desired_specs = BTreeMap::new();
         for asked in fleets {
             match FleetWatch::unpack(&asked.spec) {
-                Ok(spec) => drop(wanted.insert(asked.fleet, spec)),
+                Ok(spec) => drop(desired_specs.insert(asked.fleet, spec)),
                 Err(err) => {
                     error!(fleet = asked.fleet, error = %chain(&err), "A watched fleet cannot be read; this worker is older than the leader.");
                 }
@@ -141,14 +141,14 @@ impl FleetObserver {
             fleets, streams, ..
         } = &mut *state;
         streams.retain(|name, _| {
-            let specs = fleets.get(name).zip(wanted.get(name));
+            let specs = fleets.get(name).zip(desired_specs.get(name));
             specs.is_some_and(|(old, new)| {
                 let (old, new) = (&old.spec.fleet, &new.fleet);
                 (old.provider, &old.team) == (new.provider, &new.team)
             })
         });
         state.fleets.retain(|name, watched| {
-            let same = wanted.get(name) == Some(&watched.spec);
+            let same = desired_specs.get(name) == Some(&watched.spec);
             if !same {
                 watched.task.cancel();
             }
@@ -162,15 +162,15 @@ impl FleetObserver {
             samplers,
             ..
         } = &mut *state;
-        samplers.retain(|name, _| wanted.contains_key(name));
+        samplers.retain(|name, _| desired_specs.contains_key(name));
         examiners.retain(|name, examiner| {
-            wanted
+            desired_specs
                 .get(name)
                 .is_some_and(|spec| examiner.is_for(&spec.fleet))
         });
-        newest.retain(|name, _| wanted.contains_key(name));
-        unsent.retain(|name| wanted.contains_key(name));
-        for (name, spec) in wanted {
+        newest.retain(|name, _| desired_specs.contains_key(name));
+        unsent.retain(|name| desired_specs.contains_key(name));
+        for (name, spec) in desired_specs {
             let examiner = examiners
                 .entry(name.clone())
                 .or_insert_with(|| Examiner::new(&spec.fleet));
@@ -320,7 +320,7 @@ impl FleetWatcher {
         let mut stream = provider.watch(&fleet_name);
         let clock = self.observer.inner.options.clock.clone();
         // The watch's first item is requested after this point, so it is newer than the probe.
-        let mut seen: Option<FleetObservation> = None;
+        let mut observation: Option<FleetObservation> = None;
         let mut responds = false;
         let mut readings = Vec::new();
         let mut next_round = clock.monotonic();
@@ -331,29 +331,29 @@ impl FleetWatcher {
         let mut queries = queries.fuse();
         let (samples, mut next_sample) = (figures::is_needed(&self.spec), next_round);
         loop {
-            let probing = self.spec.probe.is_some() && seen.is_some();
+            let probing = self.spec.probe.is_some() && observation.is_some();
             let follows = responds && streams.count() > 0;
             tokio::select! {
                 // Biased: publish a change before starting the next round of probes.
                 biased;
                 Some(()) = examinations.next() => {
-                    if let Some(now) = seen.as_ref().filter(|_| responds) {
+                    if let Some(now) = observation.as_ref().filter(|_| responds) {
                         self.publish_readings(now, &readings);
                     }
                 }
                 Some(()) = queries.next() => {
-                    if let Some(now) = seen.as_ref().filter(|_| responds) {
+                    if let Some(now) = observation.as_ref().filter(|_| responds) {
                         self.publish_readings(now, &readings);
                     }
                 }
                 item = stream.next() => match item {
                     Some(Ok(now)) => {
                         streams.follow(&self.spec, &now);
-                        if seen.is_none() {
+                        if observation.is_none() {
                             streams.catch_up().await;
                         }
                         self.publish_readings(&now, &readings);
-                        (seen, responds) = (Some(now), true);
+                        (observation, responds) = (Some(now), true);
                     }
                     Some(Err(err)) => {
                         responds = false;
@@ -372,7 +372,7 @@ impl FleetWatcher {
                     clock.sleep_until(next_status).await;
                     streams.changed().await;
                 }, if follows => {
-                    if let Some(now) = &seen {
+                    if let Some(now) = &observation {
                         self.publish_readings(now, &readings);
                     }
                     next_status = clock.monotonic() + STATUS_PAUSE * streams.count();
@@ -380,7 +380,7 @@ impl FleetWatcher {
                 () = clock.sleep_until(next_sample), if samples && responds => {
                     let time = clock.monotonic();
                     next_sample = time + SAMPLE_INTERVAL;
-                    if let Some(now) = &seen {
+                    if let Some(now) = &observation {
                         let pause = figures_interval(&streams);
                         let is_changed = self.sampler.sample(time, pause, &self.spec, &self.view(now));
                         // Otherwise the next figures carry it.
@@ -390,14 +390,14 @@ impl FleetWatcher {
                     }
                 }
                 () = clock.sleep_until(next_figures), if follows => {
-                    if let Some(now) = &seen {
+                    if let Some(now) = &observation {
                         streams.throttle_figures(&mut self.view(now), true);
                         self.publish_readings(now, &readings);
                     }
                     next_figures = clock.monotonic() + figures_interval(&streams);
                 }
                 () = clock.sleep_until(next_round), if probing => {
-                    if let (Some(now), Some(probe)) = (seen.clone(), self.spec.probe.clone()) {
+                    if let (Some(now), Some(probe)) = (observation.clone(), self.spec.probe.clone()) {
                         // The watch is paused meanwhile; a round takes at most one timeout.
                         readings = self.round(&probe, &now).await;
                         self.publish_readings(&now, &readings);
@@ -409,16 +409,16 @@ impl FleetWatcher {
     }
 
     /// The provider's observation with the daemons' latest reports.
-    fn view(&self, seen: &FleetObservation) -> ObservedFleet {
-        let mut view = fleet::observation(&self.spec.fleet, seen);
+    fn view(&self, observation: &FleetObservation) -> ObservedFleet {
+        let mut view = fleet::observation(&self.spec.fleet, observation);
         if let Some(streams) = &self.streams {
             streams.merge(&mut view);
         }
         view
     }
 
-    fn publish_readings(&self, seen: &FleetObservation, readings: &[GateReading]) {
-        let mut view = self.view(seen);
+    fn publish_readings(&self, observation: &FleetObservation, readings: &[GateReading]) {
+        let mut view = self.view(observation);
         if let Some(streams) = &self.streams {
             streams.throttle_figures(&mut view, false);
         }
@@ -440,8 +440,12 @@ impl FleetWatcher {
     }
 
     /// Evaluates all gates once, concurrently.
-    async fn round(&mut self, probe: &GateProbe, seen: &FleetObservation) -> Vec<GateReading> {
-        let view = self.view(seen);
+    async fn round(
+        &mut self,
+        probe: &GateProbe,
+        observation: &FleetObservation,
+    ) -> Vec<GateReading> {
+        let view = self.view(observation);
         let options = &self.observer.inner.options;
         let subjects: Vec<ProbeSubject<'_>> = probe
             .instances

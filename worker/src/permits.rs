@@ -82,15 +82,18 @@ impl LeaderPermits {
         within: Duration,
     ) -> Option<Result<PermitDecision, Duration>> {
         let open = self.channel.borrow().clone()?;
-        let heard = std::mem::take(&mut *locked(&self.heard));
-        let asked = wire::ReserveCallRequest {
+        let feedback = std::mem::take(&mut *locked(&self.heard));
+        let wire_request = wire::ReserveCallRequest {
             limits: limits.iter().map(|limit| limit.pack().into()).collect(),
             within_ms: ms(within),
-            heard: heard.iter().map(|heard| heard.pack().into()).collect(),
+            heard: feedback
+                .iter()
+                .map(|feedback| feedback.pack().into())
+                .collect(),
             first: rank == CallerRank::First,
             called: rank == CallerRank::Called,
         };
-        let mut request = authorized(self.token.as_ref(), asked);
+        let mut request = authorized(self.token.as_ref(), wire_request);
         request.set_timeout(ANSWER);
         let mut leader = WorkersClient::new(open);
         let answer = match timeout(&*self.clock, ANSWER, leader.reserve_call(request)).await {
@@ -148,11 +151,11 @@ impl CallPermits for LeaderPermits {
         }
     }
 
-    fn hear(&self, heard: LimitFeedback) {
+    fn hear(&self, feedback: LimitFeedback) {
         let mut all = locked(&self.heard);
-        all.retain(|known| known.limit.bucket != heard.limit.bucket || known.closed_ms > 0);
+        all.retain(|known| known.limit.bucket != feedback.limit.bucket || known.closed_ms > 0);
         if all.len() < HEARD_MAX {
-            all.push(heard);
+            all.push(feedback);
         }
     }
 }

@@ -162,13 +162,13 @@ impl MemberStore {
         have: Vec<String>,
         to: Utf8PathBuf,
     ) -> Result<(), RemoteStoreError> {
-        let wanted = wire::FetchCommitRequest {
+        let request = wire::FetchCommitRequest {
             repository: repository.to_owned(),
             commit: commit.to_owned(),
             have,
             ..wire::FetchCommitRequest::default()
         };
-        self.fetch_pieces(wanted, to).await
+        self.fetch_pieces(request, to).await
     }
 
     /// Downloads a Git LFS object from a repository that the farm hosts. Its validity must be
@@ -182,22 +182,22 @@ impl MemberStore {
         oid: &str,
         to: Utf8PathBuf,
     ) -> Result<(), RemoteStoreError> {
-        let wanted = wire::FetchCommitRequest {
+        let request = wire::FetchCommitRequest {
             repository: repository.to_owned(),
             lfs_object: oid.to_owned(),
             ..wire::FetchCommitRequest::default()
         };
-        self.fetch_pieces(wanted, to).await
+        self.fetch_pieces(request, to).await
     }
 
     async fn fetch_pieces(
         &self,
-        wanted: wire::FetchCommitRequest,
+        request: wire::FetchCommitRequest,
         to: Utf8PathBuf,
     ) -> Result<(), RemoteStoreError> {
         let line = self.line.clone();
         let runtime = self.runtime.as_ref().expect("it goes with this");
-        let fetching = runtime.spawn(async move { line.fetch_commit(wanted, &to).await });
+        let fetching = runtime.spawn(async move { line.fetch_commit(request, &to).await });
         // Abort the download if the caller is dropped.
         let fetching = AbortOnDropHandle::new(fetching);
         fetching
@@ -232,13 +232,15 @@ impl Drop for MemberStore {
 impl MemberConnection {
     async fn fetch_commit(
         &self,
-        wanted: wire::FetchCommitRequest,
+        request: wire::FetchCommitRequest,
         to: &Utf8Path,
     ) -> Result<(), RemoteStoreError> {
         let write = |err: std::io::Error| RemoteStoreError(format!("write {to}: {err}"));
-        let opened = self.request(CallKind::Small, wanted, |mut members, wanted| async move {
-            members.fetch_commit(wanted).await
-        });
+        let opened = self.request(
+            CallKind::Small,
+            request,
+            |mut members, request| async move { members.fetch_commit(request).await },
+        );
         let mut pieces = opened.await?;
         let mut file = tokio::fs::File::create_new(to).await.map_err(write)?;
         loop {

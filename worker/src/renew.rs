@@ -46,13 +46,13 @@ impl RemoteRenewer {
         let first = self.addresses.first_turn();
         for place in 0..self.addresses.all().len() {
             let address = self.addresses.pick(first + place);
-            let asked = timeout(
+            let response = timeout(
                 &*self.clock,
                 ANSWER,
                 self.request_from_member(address, &request),
             )
             .await;
-            match asked.map_err(|late| late.to_string()) {
+            match response.map_err(|late| late.to_string()) {
                 Ok(Ok(chain)) => return Ok(chain),
                 Ok(Err(why)) | Err(why) => last = format!("{address}: {why}"),
             }
@@ -67,10 +67,10 @@ impl RemoteRenewer {
     ) -> Result<Vec<Certificate>, String> {
         let channel = channel(address, &self.dialer).await;
         let channel = channel.map_err(|unreachable| unreachable.to_string())?;
-        let asked = wire::RenewRequest {
+        let wire_request = wire::RenewRequest {
             request: request.to_vec().into(),
         };
-        let answer = CertificatesClient::new(channel).renew(asked).await;
+        let answer = CertificatesClient::new(channel).renew(wire_request).await;
         let answer = answer.map_err(|status| match self.dialer.refusal() {
             Some(refused) => refused.problem.to_string(),
             None => status.message().to_owned(),

@@ -105,8 +105,8 @@ impl AttemptError {
 }
 
 impl From<crate::lease::LeaseEnded> for AttemptError {
-    fn from(ended: crate::lease::LeaseEnded) -> AttemptError {
-        AttemptError::errored(ended.to_string())
+    fn from(lease_end: crate::lease::LeaseEnded) -> AttemptError {
+        AttemptError::errored(lease_end.to_string())
     }
 }
 
@@ -313,13 +313,13 @@ impl TaskRunner {
         if self.inner.draining.is_cancelled() {
             return;
         }
-        let ended = CancellationToken::new();
+        let end_token = CancellationToken::new();
         {
             let mut running = self.running();
             if running.contains_key(&token) {
                 return;
             }
-            running.insert(token, ended.clone());
+            running.insert(token, end_token.clone());
         }
         let span =
             info_span!("task", task = "attempt", task_id = %assignment.task, lease_token = %token);
@@ -328,39 +328,39 @@ impl TaskRunner {
             .options
             .tasks
             .spawn_in(span, "attempt", TaskPolicy::REQUEST, async move {
-                runner.attempt(assignment, ended).await
+                runner.attempt(assignment, end_token).await
             });
     }
 
     /// Stops the work of an ended lease; its result is discarded.
     pub fn end(&self, token: LeaseToken) {
-        if let Some(ended) = self.running().get(&token) {
-            ended.cancel();
+        if let Some(end_token) = self.running().get(&token) {
+            end_token.cancel();
         }
     }
 
     /// Stops all work and releases its leases.
     pub async fn drain(&self) {
         self.inner.draining.cancel();
-        let held = self.held();
-        for token in held {
+        let held_leases = self.held();
+        for token in held_leases {
             let released = TaskReport::Finished(AttemptOutcome::Released);
             let still = self.running().remove(&token);
-            if let Some(ended) = still {
-                ended.cancel();
+            if let Some(end_token) = still {
+                end_token.cancel();
                 self.inner.options.outbox.push(token, &released).await;
             }
         }
     }
 
-    async fn attempt(self, assignment: TaskAssignment, ended: CancellationToken) {
+    async fn attempt(self, assignment: TaskAssignment, end_token: CancellationToken) {
         let token = assignment.token;
         let kind = assignment.work.work().as_str();
         // Nothing is ever sent; the sender is dropped with the attempt's last thread.
         let (working, mut over) = oneshot::channel::<Infallible>();
         let prover = PossessionProver::new(&assignment, &self.inner.options);
         let finish = async {
-            let outcome = self.outcome(assignment, ended.clone(), working).await;
+            let outcome = self.outcome(assignment, end_token.clone(), working).await;
             let name = outcome_name(&outcome);
             let report = TaskReport::Finished(outcome);
             (name, prover.prove(&report).await, report)
@@ -368,11 +368,11 @@ impl TaskRunner {
         let finished = tokio::select! {
             // Biased: a ready result counts, unless the lease has already ended.
             biased;
-            () = ended.cancelled() => None,
+            () = end_token.cancelled() => None,
             finished = finish => Some(finished),
         };
         let mut is_reported = false;
-        if let Some((outcome, proof, report)) = finished.filter(|_| !ended.is_cancelled()) {
+        if let Some((outcome, proof, report)) = finished.filter(|_| !end_token.is_cancelled()) {
             // The code that removes the token sends the report; `drain` may have been first.
             is_reported = self.running().remove(&token).is_some();
             if is_reported {
@@ -403,7 +403,7 @@ impl TaskRunner {
     async fn outcome(
         &self,
         assignment: TaskAssignment,
-        ended: CancellationToken,
+        end_token: CancellationToken,
         working: oneshot::Sender<Infallible>,
     ) -> AttemptOutcome {
         let options = &self.inner.options;
@@ -440,7 +440,7 @@ impl TaskRunner {
             prover: PossessionProver::new(&assignment, options),
             task: assignment.task,
             run: assignment.run,
-            lease: HeldLease::new(assignment.token, ended, options.contact.clone()),
+            lease: HeldLease::new(assignment.token, end_token, options.contact.clone()),
             number: assignment.attempt,
             team: assignment.team.to_string(),
             former_teams: assignment.former_teams.clone(),
@@ -530,8 +530,8 @@ impl TaskRunner {
             false => OPTIONAL_LOG_PATIENCE,
         };
         let secrets = secrets.into_iter();
-        let begun = TaskLog::begin_queued(store, key, clock.clone(), secrets, tasks, patience);
-        let (log, creation) = begun.map_err(|err| chain(&err).to_string())?;
+        let task_log = TaskLog::begin_queued(store, key, clock.clone(), secrets, tasks, patience);
+        let (log, creation) = task_log.map_err(|err| chain(&err).to_string())?;
         if needs_store {
             let created = creation.await;
             created.map_err(|_| "too many logs are waiting for the store".to_owned())??;

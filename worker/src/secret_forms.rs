@@ -99,16 +99,17 @@ impl SecretForms {
         masked
     }
 
-    /// Where to split the beginning of a long line, near `wanted`, without cutting through a form.
+    /// Where to split the beginning of a long line, near `preferred_position`, without cutting through a form.
     /// `None` if more of the line is needed to tell.
-    pub fn split_point(&self, text: &[u8], wanted: usize) -> Option<usize> {
-        if text.len() < wanted + self.longest() {
+    pub fn split_point(&self, text: &[u8], preferred_position: usize) -> Option<usize> {
+        if text.len() < preferred_position + self.longest() {
             return None;
         }
         let mut ranges = self.ranges(text).into_iter();
-        let across = ranges.find(|range| range.start < wanted && wanted < range.end);
+        let across =
+            ranges.find(|range| range.start < preferred_position && preferred_position < range.end);
         Some(match across {
-            None => wanted,
+            None => preferred_position,
             Some(range) if range.start > 0 => range.start,
             Some(range) => range.end,
         })
@@ -182,32 +183,34 @@ fn url_password(text: &str) -> Option<String> {
 
 /// The strings of a JSON document, or the values of `NAME=VALUE` lines and connection strings.
 fn fields(value: &str) -> Vec<SecretField> {
-    let mut found = Vec::new();
+    let mut fields = Vec::new();
     if let Ok(document @ (Value::Object(_) | Value::Array(_))) = serde_json::from_str(value) {
-        json_fields("", &document, &mut found);
-        return found;
+        json_fields("", &document, &mut fields);
+        return fields;
     }
     for assignment in value.split(['\n', ';']) {
         if let Some((name, text)) = assignment.split_once('=') {
-            found.push(SecretField {
+            fields.push(SecretField {
                 name: name.trim().to_owned(),
                 text: text.trim().trim_matches(['"', '\'']).to_owned(),
             });
         }
     }
-    found
+    fields
 }
 
-fn json_fields(name: &str, value: &Value, found: &mut Vec<SecretField>) {
+fn json_fields(name: &str, value: &Value, fields: &mut Vec<SecretField>) {
     match value {
-        Value::String(text) => found.push(SecretField {
+        Value::String(text) => fields.push(SecretField {
             name: name.to_owned(),
             text: text.clone(),
         }),
-        Value::Array(items) => items.iter().for_each(|item| json_fields(name, item, found)),
+        Value::Array(items) => items
+            .iter()
+            .for_each(|item| json_fields(name, item, fields)),
         Value::Object(map) => map
             .iter()
-            .for_each(|(name, item)| json_fields(name, item, found)),
+            .for_each(|(name, item)| json_fields(name, item, fields)),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }

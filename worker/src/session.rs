@@ -403,11 +403,11 @@ impl WorkerSession {
 
     /// Tokens of running work and of unacknowledged reports.
     fn held(&self) -> Vec<u64> {
-        let mut held = self.runner.held();
-        held.extend(self.outbox.tokens());
-        held.sort_unstable();
-        held.dedup();
-        held.into_iter().map(LeaseToken::as_u64).collect()
+        let mut held_leases = self.runner.held();
+        held_leases.extend(self.outbox.tokens());
+        held_leases.sort_unstable();
+        held_leases.dedup();
+        held_leases.into_iter().map(LeaseToken::as_u64).collect()
     }
 }
 
@@ -506,9 +506,9 @@ impl LiveSession<'_> {
                     self.leaving = true;
                     // Announce the shutdown before releasing tasks, or they could be reassigned
                     // here.
-                    let told = self.send_heartbeat().await;
+                    let heartbeat_result = self.send_heartbeat().await;
                     session.runner.drain().await;
-                    told
+                    heartbeat_result
                 }
                 SessionEvent::Nothing => Ok(()),
             };

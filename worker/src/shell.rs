@@ -91,18 +91,18 @@ impl ShellService {
     }
 
     /// Opens a shell in the background, over a connection to the leader that requested it.
-    pub fn open(&self, channel: Channel, wanted: wire::OpenShell) {
+    pub fn open(&self, channel: Channel, request: wire::OpenShell) {
         let inner = self.inner.clone();
         let place = self.places.clone().try_acquire_owned();
         let tasks = self.inner.tasks.clone();
         tasks.spawn("shell", TaskPolicy::REQUEST, async move {
-            let Some(mut call) = LeaderCall::open(channel, inner.token.as_ref(), wanted.id).await
+            let Some(mut call) = LeaderCall::open(channel, inner.token.as_ref(), request.id).await
             else {
                 return;
             };
             let outcome = match place {
                 Ok(_place) => {
-                    let serving = inner.serve(&wanted, &mut call.from, &call.to);
+                    let serving = inner.serve(&request, &mut call.from, &call.to);
                     let served = timeout(&*inner.clock, LONGEST, serving).await;
                     served
                         .unwrap_or_else(|_| Err(AttemptError::errored("it was open for too long")))
@@ -128,11 +128,11 @@ impl ShellService {
 impl ShellContext {
     async fn serve(
         &self,
-        wanted: &wire::OpenShell,
+        request: &wire::OpenShell,
         from: &mut tonic::Streaming<wire::ShellToWorker>,
         to: &CallSender,
     ) -> Result<SandboxExit, AttemptError> {
-        let order = ShellOrder::unpack(&wanted.order).map_err(|err| AttemptError::error(&err))?;
+        let order = ShellOrder::unpack(&request.order).map_err(|err| AttemptError::error(&err))?;
         let (workspace, folder) = ScratchFolder::make(&self.work_folder, "shell-", &self.tasks)
             .map_err(|err| {
                 AttemptError::errored(format!("create a directory for the shell: {err}"))
@@ -140,7 +140,7 @@ impl ShellContext {
         let key = SegmentKey {
             run: order.run.to_string(),
             task: "shell".to_owned(),
-            attempt: wanted.id,
+            attempt: request.id,
         };
         let begin = || TaskLog::begin(&self.store, &key, self.clock.clone(), std::iter::empty());
         let log = oast_daemon::task::in_place(begin).map_err(|err| AttemptError::error(&err))?;
@@ -168,7 +168,7 @@ impl ShellContext {
         let (mut below, config, has_own_disk) = self.below(order).await?;
         let (recipe, at) = inherit::recipe_at(&order.bake, usize::from(order.step), &config)?;
         let step = &recipe.steps[at];
-        let (run, found) = match &step.action {
+        let (run, mounts) = match &step.action {
             StepAction::Run(run) => (run.clone(), self.step_mounts(order, run).await?),
             StepAction::Ansible(play) => {
                 let run = RunStep {
@@ -206,7 +206,7 @@ impl ShellContext {
             owner: "",
             below: &below,
             inherited,
-            found: &found,
+            found: &mounts,
             folder: &folder.join("root"),
         };
         let (mut sandbox, _egress) = self.step_context.shell(order, PLAIN).await?;
@@ -214,14 +214,14 @@ impl ShellContext {
         let terminal = sandbox.terminal.take();
         let terminal =
             terminal.ok_or_else(|| AttemptError::errored("the shell has no terminal"))?;
-        let ended = relay_terminal(&mut sandbox, terminal, from, to, log).await;
+        let outcome = relay_terminal(&mut sandbox, terminal, from, to, log).await;
         sandbox.kill();
         // All its processes must exit before its directory is removed.
         let exit = sandbox
             .wait()
             .await
             .map_err(|err| AttemptError::error(&err))?;
-        ended.map(|ended| ended.unwrap_or(exit))
+        outcome.map(|outcome| outcome.unwrap_or(exit))
     }
 
     /// The mounts with the step's script, if that is a file in the commit.
@@ -230,7 +230,7 @@ impl ShellContext {
         order: &ShellOrder,
         run: &RunStep,
     ) -> Result<StepMounts, AttemptError> {
-        let mut found = StepMounts {
+        let mut mounts = StepMounts {
             kernel: Some(KernelRules::new(&order.bake, false, None)),
             ..StepMounts::default()
         };
@@ -242,9 +242,9 @@ impl ShellContext {
                 store.read_file(&tree, &path, SCRIPT_BYTES_MAX)
             };
             let read = self.tasks.blocking("read-file", reading).await?;
-            found.script = Some(read.map_err(|err| AttemptError::error(&err))?);
+            mounts.script = Some(read.map_err(|err| AttemptError::error(&err))?);
         }
-        Ok(found)
+        Ok(mounts)
     }
 
     /// The layers below the step, the base first, what steps inherit from the lowest, and whether that
@@ -350,8 +350,8 @@ async fn read(terminal: &AsyncFd<OwnedFd>, piece: &mut [u8]) -> std::io::Result<
 async fn write(terminal: &AsyncFd<OwnedFd>, mut bytes: &[u8]) -> std::io::Result<()> {
     while !bytes.is_empty() {
         let mut ready = terminal.writable().await?;
-        if let Ok(written) = ready.try_io(|terminal| Ok(rustix::io::write(terminal, bytes)?)) {
-            bytes = &bytes[written?..];
+        if let Ok(write_result) = ready.try_io(|terminal| Ok(rustix::io::write(terminal, bytes)?)) {
+            bytes = &bytes[write_result?..];
         }
     }
     Ok(())

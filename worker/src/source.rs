@@ -335,8 +335,8 @@ impl SourceExecutor {
         if let Some(file) = &self.policy_file {
             let mut policies = policy::read(file)?;
             // A rename must not free a team from a policy.
-            let listed = policies.iter_mut().flat_map(|policy| &mut policy.teams);
-            for team in listed.filter(|team| attempt.former_teams.contains(team)) {
+            let listed_teams = policies.iter_mut().flat_map(|policy| &mut policy.teams);
+            for team in listed_teams.filter(|team| attempt.former_teams.contains(team)) {
                 team.clone_from(&filled.team);
             }
             inject(filled, &policies);

@@ -57,8 +57,8 @@ impl StoreProbe {
             let _writing = writing;
             store.put_bytes(text.as_bytes())
         };
-        let written = self.tasks.blocking("probe-store", write).await.ok()?.ok()?;
-        let blob = Bytes::copy_from_slice(written.blob.as_bytes());
+        let probe = self.tasks.blocking("probe-store", write).await.ok()?.ok()?;
+        let blob = Bytes::copy_from_slice(probe.blob.as_bytes());
         let request = authorized(token, LookRequest { blob });
         let answer = StoreClient::new(member).look(request).await;
         let answer = answer.ok()?.into_inner();

@@ -103,10 +103,13 @@ impl Hypervisor {
             }
             Err(why) => Some(why.clone()),
         };
-        let said = fs::File::create(place.files.join(SAID));
-        let said =
-            said.map_err(|err| AttemptError::errored(format!("write the output of qemu: {err}")))?;
-        let started = self.launcher.spawn(spec, SandboxOutput::File(said)).await;
+        let output_file = fs::File::create(place.files.join(SAID));
+        let output_file = output_file
+            .map_err(|err| AttemptError::errored(format!("write the output of qemu: {err}")))?;
+        let started = self
+            .launcher
+            .spawn(spec, SandboxOutput::File(output_file))
+            .await;
         let mut sandbox = started.map_err(|err| AttemptError::error(&err))?;
         let network = sandbox.namespace.take();
         let network = network.ok_or_else(|| AttemptError::errored("qemu exited immediately"))?;

@@ -317,7 +317,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
 pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
     let catalogue = MetricCatalogue::read(&workspace.root)?;
     let mut problems = expressions::rules(&workspace.root, &catalogue)?;
-    let mut known = Vec::new();
+    let mut known_files = Vec::new();
     for dashboard in pages::all() {
         let file = dashboard.file();
         let place = file.display().to_string();
@@ -333,10 +333,10 @@ pub fn problems(workspace: &CargoWorkspace) -> Result<Vec<TidyProblem>> {
                 problems.extend(wrong.into_iter().map(at));
             }
         }
-        known.push(file);
+        known_files.push(file);
     }
     for file in workspace.files()? {
-        if file.starts_with(FOLDER) && !known.contains(&file) {
+        if file.starts_with(FOLDER) && !known_files.contains(&file) {
             let what = "no code makes this dashboard: remove it, or add it to the pages";
             problems.push(TidyProblem::new(file.display().to_string(), what));
         }

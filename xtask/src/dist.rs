@@ -81,11 +81,11 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     fs::create_dir_all(&out)?;
     let package = PackageTree::of(workspace, &out, &binary, is_release)?;
     package.check(size_max)?;
-    let mut made = vec![package.tarball()?, package.deb()?];
+    let mut packages = vec![package.tarball()?, package.deb()?];
     if image {
-        made.push(package.image()?);
+        packages.push(package.image()?);
     }
-    let names = made.iter().filter_map(|path| path.file_name());
+    let names = packages.iter().filter_map(|path| path.file_name());
     let sums = output(Command::new("sha256sum").args(names).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), &sums)?;
     fs::remove_dir_all(&package.root)?;
@@ -95,9 +95,9 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
 
 /// The most recently built Debian package.
 pub fn package(workspace: &CargoWorkspace) -> Result<PathBuf> {
-    let made = fs::read_dir(workspace.target.join("packages"))?.flatten();
-    let mut made = made.map(|entry| entry.path());
-    let package = made.find(|path| path.extension().is_some_and(|end| end == "deb"));
+    let packages = fs::read_dir(workspace.target.join("packages"))?.flatten();
+    let mut packages = packages.map(|entry| entry.path());
+    let package = packages.find(|path| path.extension().is_some_and(|end| end == "deb"));
     package.context("there is no package")
 }
 
@@ -312,14 +312,14 @@ impl PackageTree {
             source.join("debian/control"),
             "Source: oast\nPackage: oast\n",
         )?;
-        let said = output(
+        let stdout = output(
             Command::new("dpkg-shlibdeps")
                 .arg("-O")
                 .arg(self.root.join("usr/bin/oast"))
                 .current_dir(&source),
         )?;
         fs::remove_dir_all(&source)?;
-        let libraries = said.trim().strip_prefix("shlibs:Depends=");
+        let libraries = stdout.trim().strip_prefix("shlibs:Depends=");
         Ok(libraries.context("dpkg-shlibdeps says nothing")?.to_owned())
     }
 

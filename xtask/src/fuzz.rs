@@ -30,13 +30,13 @@ const COVERAGE: &str = "--cfg fuzzing -Cpasses=sancov-module \
 
 /// Builds the targets, runs them in sequence, and reports those that found a bug.
 pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
-    let (seconds, wanted) = match args {
+    let (seconds, selected_targets) = match args {
         [first, rest @ ..] if first.parse::<u64>().is_ok() => (first.parse()?, rest),
         names => (SECONDS, names),
     };
     let folder = workspace.root.join("tests/fuzz");
     let all = targets(&folder.join("fuzz_targets"))?;
-    for name in wanted {
+    for name in selected_targets {
         ensure!(
             all.iter().any(|known| known == name),
             "no target {name}: {all:?}"
@@ -47,10 +47,10 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
         return Ok(false);
     }
     let platform = platform();
-    let mut found = Vec::new();
+    let mut failed_targets = Vec::new();
     for name in all
         .iter()
-        .filter(|name| wanted.is_empty() || wanted.contains(&name.as_str()))
+        .filter(|name| selected_targets.is_empty() || selected_targets.contains(&name.as_str()))
     {
         let mut command = Command::new(target.join(&platform).join("debug").join(name));
         command
@@ -66,14 +66,16 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
             .current_dir(&folder);
         println!("fuzz: {name}: {seconds} s");
         if !succeeds(&mut command)? {
-            found.push(name);
+            failed_targets.push(name);
         }
     }
-    match found.is_empty() {
+    match failed_targets.is_empty() {
         true => println!("fuzz: nothing was found"),
-        false => println!("fuzz: {found:?} FAILED; the inputs are in tests/fuzz/artifacts"),
+        false => {
+            println!("fuzz: {failed_targets:?} FAILED; the inputs are in tests/fuzz/artifacts")
+        }
     }
-    Ok(found.is_empty())
+    Ok(failed_targets.is_empty())
 }
 
 fn targets(folder: &Path) -> Result<Vec<String>> {

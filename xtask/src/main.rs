@@ -92,7 +92,7 @@ With CI=true, a skipped test fails the run.";
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let done = workspace::CargoWorkspace::find().and_then(|workspace| match words.as_slice() {
+    let result = workspace::CargoWorkspace::find().and_then(|workspace| match words.as_slice() {
         ["check"] => check::run(&workspace),
         ["test", args @ ..] => test::run(&workspace, args),
         ["record"] => record::run(&workspace),
@@ -126,7 +126,7 @@ fn main() -> ExitCode {
             Ok(false)
         }
     });
-    match done {
+    match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {

@@ -68,12 +68,12 @@ impl CargoWorkspace {
         ]);
         command.arg(host()?).current_dir(here);
         let text = output(&mut command)?;
-        let found: CargoMetadata =
+        let metadata: CargoMetadata =
             serde_json::from_str(&text).context("cannot read `cargo metadata`")?;
         Ok(CargoWorkspace {
-            root: found.workspace_root,
-            target: found.target_directory,
-            packages: found.packages,
+            root: metadata.workspace_root,
+            target: metadata.target_directory,
+            packages: metadata.packages,
         })
     }
 

@@ -65,16 +65,16 @@ pub struct Args {
 /// Shows the diff, asks for confirmation and applies it.
 pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let scope = prune_scope(args)?;
-    let Some(mut wanted) = files::read(&args.files, args.prune)? else {
+    let Some(mut desired_resources) = files::read(&args.files, args.prune)? else {
         return Ok(ProcessExit::Failed);
     };
     // Each kind can refer to the kinds before it.
-    wanted.sort_by_key(|resource| match resource.kind() {
+    desired_resources.sort_by_key(|resource| match resource.kind() {
         ResourceKind::Team => 0,
         ResourceKind::Repository => 1,
         ResourceKind::Fleet => 2,
     });
-    block_on(apply(args, &wanted, scope.as_ref()))
+    block_on(apply(args, &desired_resources, scope.as_ref()))
 }
 
 /// Only the command line sets the scope. A default team must not decide what is deleted.
@@ -92,22 +92,22 @@ fn prune_scope(args: &Args) -> Result<Option<PruneScope>, CliError> {
 
 async fn apply(
     args: &Args,
-    wanted: &[Resource],
+    desired_resources: &[Resource],
     scope: Option<&PruneScope>,
 ) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
-    let mut shown = Vec::new();
-    for resource in wanted {
-        shown.push(request_apply(&client, resource, None, args.hold).await?);
+    let mut previews = Vec::new();
+    for resource in desired_resources {
+        previews.push(request_apply(&client, resource, None, args.hold).await?);
     }
-    check_former_names(&client, wanted, &shown).await?;
+    check_former_names(&client, desired_resources, &previews).await?;
     let mut undeclared = match scope {
-        Some(scope) => prune::plan(&client, scope, wanted, &shown).await?,
+        Some(scope) => prune::plan(&client, scope, desired_resources, &previews).await?,
         None => Vec::new(),
     };
     let differs = |answer: &v1::ApplyResourceResponse| answer.created || !answer.changes.is_empty();
-    let open = shown.iter().filter(|answer| differs(answer)).count();
-    for answer in &shown {
+    let open = previews.iter().filter(|answer| differs(answer)).count();
+    for answer in &previews {
         note(render_diff(answer).trim_end());
         if let Some(plan) = &answer.plan {
             note(plain(plan.text.trim_end()));
@@ -130,12 +130,12 @@ async fn apply(
     let is_settled = open == 0 && undeclared.is_empty();
     if is_settled {
         note("Nothing to change.");
-        return finish(args, &client, shown, undeclared).await;
+        return finish(args, &client, previews, undeclared).await;
     }
     let mut would_fail = false;
     if args.dry_run || args.prune {
         let mut changed: Vec<&Resource> = Vec::new();
-        for (resource, answer) in wanted.iter().zip(&shown) {
+        for (resource, answer) in desired_resources.iter().zip(&previews) {
             if differs(answer) {
                 changed.push(resource);
             }
@@ -155,7 +155,7 @@ async fn apply(
         }
     }
     if args.dry_run {
-        let exit = finish(args, &client, shown, undeclared).await?;
+        let exit = finish(args, &client, previews, undeclared).await?;
         return Ok(if would_fail {
             ProcessExit::Failed
         } else {
@@ -169,10 +169,10 @@ async fn apply(
     if !confirm(&question, args.yes)? {
         return Ok(DECLINED);
     }
-    let mut done = Vec::new();
-    for (resource, answer) in wanted.iter().zip(shown) {
+    let mut responses = Vec::new();
+    for (resource, answer) in desired_resources.iter().zip(previews) {
         if !differs(&answer) {
-            done.push(answer);
+            responses.push(answer);
             continue;
         }
         let revision = i64::try_from(answer.revision).unwrap_or(i64::MAX);
@@ -193,10 +193,10 @@ async fn apply(
                         "Rollout {id} deploys its settings. To follow it: oast watch {id}"
                     ));
                 }
-                done.push(now);
+                responses.push(now);
             }
             Err(err) => {
-                for before in done.iter().filter(|before| differs(before)) {
+                for before in responses.iter().filter(|before| differs(before)) {
                     note(format!(
                         "{} {} was applied before the error.",
                         before.kind, before.name
@@ -207,8 +207,8 @@ async fn apply(
         }
     }
     let pruned = prune::delete(&client, &mut undeclared).await?;
-    revoke_departing(args, &client, &done).await?;
-    let exit = finish(args, &client, done, undeclared).await?;
+    revoke_departing(args, &client, &responses).await?;
+    let exit = finish(args, &client, responses, undeclared).await?;
     Ok(if exit == ProcessExit::Ok {
         pruned
     } else {
@@ -219,12 +219,12 @@ async fn apply(
 /// Refuses a resource that the files declare under two names of its team.
 async fn check_former_names(
     client: &FarmClient,
-    wanted: &[Resource],
-    shown: &[v1::ApplyResourceResponse],
+    desired_resources: &[Resource],
+    previews: &[v1::ApplyResourceResponse],
 ) -> anyhow::Result<()> {
     // New resources of different teams can be offered the same key, so the key alone does not tell.
     let mut teams: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
-    for (resource, answer) in wanted.iter().zip(shown) {
+    for (resource, answer) in desired_resources.iter().zip(previews) {
         let key = (answer.kind.as_str(), answer.name.as_str());
         teams
             .entry(key)
@@ -237,10 +237,10 @@ async fn check_former_names(
     }
     let stored = super::resource::find(client, None).await?;
     for ((kind, name), written) in teams {
-        let mut seen: BTreeMap<&str, &str> = BTreeMap::new();
+        let mut team_by_name: BTreeMap<&str, &str> = BTreeMap::new();
         for team in written {
             let current = super::resource::current_team(&stored, team);
-            if let Some(other) = seen.insert(current, team) {
+            if let Some(other) = team_by_name.insert(current, team) {
                 let message = format!(
                     "{kind} `{name}` is declared twice: `{other}` and `{team}` are names of the \
                      same team"
@@ -350,30 +350,30 @@ async fn request_apply(
         })
         .await;
     answer.map_err(|status| {
-        let named = format!("{} `{}`", resource.kind().as_str(), resource.name());
+        let label = format!("{} `{}`", resource.kind().as_str(), resource.name());
         match status.code() {
             // The resource passed local validation, so the farm has different rules.
             tonic::Code::InvalidArgument => CliError::failed(format!(
-                "the farm rejected {named}: {}",
+                "the farm rejected {label}: {}",
                 plain(status.message())
             ))
             .hint("the farm may run an older version; compare `oast version` with `oast whoami`")
             .into(),
-            tonic::Code::Aborted => CliError::failed(format!("{named} was modified concurrently"))
+            tonic::Code::Aborted => CliError::failed(format!("{label} was modified concurrently"))
                 .hint("run the command again to see the difference from its current state")
                 .into(),
-            _ => anyhow::Error::new(status).context(named),
+            _ => anyhow::Error::new(status).context(label),
         }
     })
 }
 
 /// Renders a diff: `+` added, `-` removed, `~` changed.
 fn render_diff(answer: &v1::ApplyResourceResponse) -> String {
-    let named = plain(&format!("{} {}", answer.kind, answer.name));
+    let label = plain(&format!("{} {}", answer.kind, answer.name));
     let mut text = match (answer.created, answer.changes.is_empty()) {
-        (true, _) => format!("\u{1b}[32m+ {named}\u{1b}[0m (new)\n"),
-        (false, true) => format!("  {named} (unchanged)\n"),
-        (false, false) => format!("\u{1b}[33m~ {named}\u{1b}[0m\n"),
+        (true, _) => format!("\u{1b}[32m+ {label}\u{1b}[0m (new)\n"),
+        (false, true) => format!("  {label} (unchanged)\n"),
+        (false, false) => format!("\u{1b}[33m~ {label}\u{1b}[0m\n"),
     };
     let width = answer
         .changes

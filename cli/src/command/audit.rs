@@ -71,8 +71,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let mut page = records.next().await?;
             let mut out: Box<dyn Write> = match file {
                 Some(file) => {
-                    let made = fs::File::create(file);
-                    Box::new(made.with_context(|| format!("cannot write {}", file.display()))?)
+                    let file_result = fs::File::create(file);
+                    Box::new(
+                        file_result.with_context(|| format!("cannot write {}", file.display()))?,
+                    )
                 }
                 None => Box::new(io::stdout().lock()),
             };
@@ -115,14 +117,14 @@ impl AuditPager {
             after: Some(self.after),
             ..v1::ListAuditRequest::default()
         };
-        let found = self.client.call(|member| {
+        let response = self.client.call(|member| {
             let request = request.clone();
             async move { member.operator().list_audit(request).await }
         });
-        let found = found.await?;
-        self.key = found.public_key;
-        self.after = found.changes.last().map_or(self.after, |last| last.seq);
-        let records = found.changes.into_iter().map(|change| change.record);
+        let response = response.await?;
+        self.key = response.public_key;
+        self.after = response.changes.last().map_or(self.after, |last| last.seq);
+        let records = response.changes.into_iter().map(|change| change.record);
         let records: Vec<String> = records.collect();
         Ok(Some(records).filter(|records| !records.is_empty()))
     }
@@ -136,9 +138,12 @@ fn verify(
     let read = |path: &Path| {
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let mut kept = export.map(read).transpose()?;
-    if let Some(path) = export.filter(|_| kept.as_ref().is_some_and(|text| text.trim().is_empty()))
-    {
+    let mut export_lines = export.map(read).transpose()?;
+    if let Some(path) = export.filter(|_| {
+        export_lines
+            .as_ref()
+            .is_some_and(|text| text.trim().is_empty())
+    }) {
         let message = format!(
             "the export {} has no records, so it proves nothing",
             path.display()
@@ -147,8 +152,8 @@ fn verify(
             "create it with `oast audit export`, or omit --export to verify only the farm's log";
         return Err(CliError::failed(message).hint(hint).into());
     }
-    let kept = kept.get_or_insert_default().lines();
-    let mut kept = kept.filter(|line| !line.trim().is_empty());
+    let export_lines = export_lines.get_or_insert_default().lines();
+    let mut export_lines = export_lines.filter(|line| !line.trim().is_empty());
     let key = key.map(read).transpose()?;
     block_on(async {
         let mut records = AuditPager::of(connect)?;
@@ -166,11 +171,11 @@ fn verify(
                     // Exported records that the farm has pruned must still chain to the ones it
                     // retains.
                     while judge.chain.last + 1 < record.number
-                        && let Some(line) = kept.next()
+                        && let Some(line) = export_lines.next()
                     {
-                        let gone = parse_exported_record(line)?;
+                        let exported_record = parse_exported_record(line)?;
                         judge
-                            .verify_record(&gone, &keys)
+                            .verify_record(&exported_record, &keys)
                             .map_err(|why| tampering_error(&why))?;
                     }
                     if judge.chain.last + 1 < record.number {
@@ -178,7 +183,7 @@ fn verify(
                     }
                     is_oldest = false;
                 }
-                if let Some(line) = kept.next() {
+                if let Some(line) = export_lines.next() {
                     let before = parse_exported_record(line)?;
                     if before != record {
                         return Err(tampering_error(&format!(
@@ -192,11 +197,11 @@ fn verify(
                     .map_err(|why| tampering_error(&why))?;
             }
         }
-        if let Some(line) = kept.next() {
-            let gone = parse_exported_record(line)?;
+        if let Some(line) = export_lines.next() {
+            let exported_record = parse_exported_record(line)?;
             return Err(tampering_error(&format!(
                 "record {} and all later records are missing",
-                gone.number
+                exported_record.number
             )));
         }
         let AuditVerifier { chain } = judge;
@@ -270,17 +275,17 @@ fn list(args: &Args) -> anyhow::Result<ProcessExit> {
         };
         let mut changes: Vec<json::AuditRecord> = Vec::new();
         loop {
-            let found = client
+            let response = client
                 .call(|member| {
                     let request = request.clone();
                     async move { member.operator().list_audit(request).await }
                 })
                 .await?;
-            changes.extend(found.changes.into_iter().map(json::AuditRecord::from));
-            if found.next_page_token.is_empty() || changes.len() >= limit {
+            changes.extend(response.changes.into_iter().map(json::AuditRecord::from));
+            if response.next_page_token.is_empty() || changes.len() >= limit {
                 break;
             }
-            request.page_token = found.next_page_token;
+            request.page_token = response.next_page_token;
         }
         changes.truncate(limit);
         args.output.list(

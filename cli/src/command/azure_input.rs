@@ -25,9 +25,9 @@ pub fn table(path: &Path) -> anyhow::Result<Value> {
 pub fn document<T>(path: &Path, parse: fn(&str, &str) -> CheckedDocument<T>) -> anyhow::Result<T> {
     let name = path.display().to_string();
     let text = crate::validate::read(path).with_context(|| format!("cannot read {name}"))?;
-    let found = parse(&name, &text);
-    crate::validate::print_problems(&name, &text, found.problems)?;
-    Ok(found
+    let parse_result = parse(&name, &text);
+    crate::validate::print_problems(&name, &text, parse_result.problems)?;
+    Ok(parse_result
         .value
         .ok_or_else(|| CliError::failed(format!("{name} is invalid")))?)
 }

@@ -272,7 +272,7 @@ fn render_explanation(explained: &CacheExplanation) -> String {
             CacheOutcome::Sets => "sets",
             CacheOutcome::Open => "open",
         };
-        let made = match step.result {
+        let provenance = match step.result {
             CacheOutcome::Hit | CacheOutcome::Miss => format!(
                 " (layer {} by {}, {})",
                 short(&step.key),
@@ -285,7 +285,7 @@ fn render_explanation(explained: &CacheExplanation) -> String {
             "{}: {}{}",
             plain(&step.title),
             plain(&step.why),
-            plain(&made)
+            plain(&provenance)
         );
         text += &prefixed_line(&format!("{word:4}  "), &line);
         for part in &step.changed {

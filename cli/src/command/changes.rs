@@ -30,7 +30,7 @@ pub async fn follow(
     output: OutputArgs,
     limit: Option<Duration>,
 ) -> anyhow::Result<ProcessExit> {
-    let mut told = ChangeOutput { at: from, output };
+    let mut printer = ChangeOutput { at: from, output };
     let late = async {
         match limit {
             Some(limit) => SystemClock.sleep(limit).await,
@@ -41,10 +41,13 @@ pub async fn follow(
         biased;
         _ = tokio::signal::ctrl_c() => ProcessExit::Interrupted,
         () = late => ProcessExit::TimedOut,
-        failed = told.follow(client, &filter) => return Err(failed),
+        failed = printer.follow(client, &filter) => return Err(failed),
     };
-    if told.at > 0 {
-        note(format!("To resume: oast watch --all --after {}", told.at));
+    if printer.at > 0 {
+        note(format!(
+            "To resume: oast watch --all --after {}",
+            printer.at
+        ));
     }
     Ok(exit)
 }

@@ -63,14 +63,14 @@ struct ContextOutput {
 }
 
 impl From<SavedContext> for ContextOutput {
-    fn from(known: SavedContext) -> ContextOutput {
+    fn from(context: SavedContext) -> ContextOutput {
         ContextOutput {
-            name: known.name,
-            current: known.current,
-            addresses: known.addresses,
-            team: known.team,
-            has_token: known.has_token,
-            has_ca: known.has_ca,
+            name: context.name,
+            current: context.current,
+            addresses: context.addresses,
+            team: context.team,
+            has_token: context.has_token,
+            has_ca: context.has_ca,
         }
     }
 }
@@ -89,15 +89,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             let empty = "There are no contexts. Start a farm with `oast quickstart`, or save one with `oast context set`.";
             args.output.list(
                 &all,
-                |shown| &shown.name,
+                |context_output| &context_output.name,
                 empty,
                 |all| {
-                    let rows = all.iter().map(|shown| {
+                    let rows = all.iter().map(|context_output| {
                         [
-                            if shown.current { "*" } else { "" }.to_owned(),
-                            shown.name.clone(),
-                            shown.addresses.join(","),
-                            shown.team.clone().unwrap_or_default(),
+                            if context_output.current { "*" } else { "" }.to_owned(),
+                            context_output.name.clone(),
+                            context_output.addresses.join(","),
+                            context_output.team.clone().unwrap_or_default(),
                         ]
                     });
                     table(["", "NAME", "MEMBERS", "TEAM"], rows)
@@ -112,11 +112,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         ContextCommand::Show { name } => {
             let all = saved_contexts()?;
-            let wanted = |known: &SavedContext| {
+            let is_selected = |saved_context: &SavedContext| {
                 name.as_ref()
-                    .map_or(known.current, |name| known.name == *name)
+                    .map_or(saved_context.current, |name| saved_context.name == *name)
             };
-            let Some(found) = all.into_iter().find(wanted) else {
+            let Some(context) = all.into_iter().find(is_selected) else {
                 return Err(match name {
                     Some(name) => unknown_context_error(name),
                     None => CliError::new(ProcessExit::NotFound, "no context is selected")
@@ -124,18 +124,26 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                         .into(),
                 });
             };
-            let shown = ContextOutput::from(found);
+            let context_output = ContextOutput::from(context);
             let file = path()?.display().to_string();
-            args.output.one(&shown.name, &shown, || {
+            args.output.one(&context_output.name, &context_output, || {
                 facts(&[
-                    ("Name", shown.name.clone()),
-                    ("Members", shown.addresses.join(", ")),
-                    ("Team", shown.team.clone().unwrap_or_default()),
+                    ("Name", context_output.name.clone()),
+                    ("Members", context_output.addresses.join(", ")),
+                    ("Team", context_output.team.clone().unwrap_or_default()),
                     (
                         "Token",
-                        if shown.has_token { "saved" } else { "none" }.to_owned(),
+                        if context_output.has_token {
+                            "saved"
+                        } else {
+                            "none"
+                        }
+                        .to_owned(),
                     ),
-                    ("CA", if shown.has_ca { "saved" } else { "" }.to_owned()),
+                    (
+                        "CA",
+                        if context_output.has_ca { "saved" } else { "" }.to_owned(),
+                    ),
                     ("File", file),
                 ])
             })?;

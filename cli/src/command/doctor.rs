@@ -127,12 +127,12 @@ async fn azure(
 ) -> anyhow::Result<Vec<PreflightFinding>> {
     let config: WorkerConfig = load(Some(config), &oast_worker::config::ENV, &process_env)?;
     let Some(table) = &config.azure else {
-        let said = "the configuration has no [azure] table".to_owned();
+        let message = "the configuration has no [azure] table".to_owned();
         let fix = "see docs/guides/azure.md for an example";
         return Ok(vec![finding(
             "configuration",
             PreflightOutcome::Failed,
-            said,
+            message,
             Some(fix),
         )]);
     };
@@ -148,8 +148,8 @@ async fn azure(
 }
 
 async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightFinding>> {
-    let made = create_missing_dirs(data);
-    if let Err((at, err)) = &made {
+    let created_dirs = create_missing_dirs(data);
+    if let Err((at, err)) = &created_dirs {
         let fix = "choose a writable directory with --data-dir DIR";
         return Ok(vec![finding(
             "data folder",
@@ -159,7 +159,7 @@ async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightF
         )]);
     }
     let data = data.canonicalize()?;
-    let found = preflight::run(
+    let report = preflight::run(
         exe,
         PreflightRequest {
             data: data.clone(),
@@ -167,11 +167,11 @@ async fn check_machine(exe: &Path, data: &Path) -> anyhow::Result<Vec<PreflightF
         },
     )
     .await;
-    for folder in made.unwrap_or_default().iter().rev() {
+    for folder in created_dirs.unwrap_or_default().iter().rev() {
         // Remove only the directories created here. Those that are no longer empty stay.
         let _ = std::fs::remove_dir(folder);
     }
-    Ok(found?)
+    Ok(report?)
 }
 
 /// Creates the directory and returns the directories that did not exist before, outermost first.
@@ -182,20 +182,20 @@ fn create_missing_dirs(folder: &Path) -> Result<Vec<PathBuf>, (PathBuf, io::Erro
         .take_while(|part| !part.exists())
         .map(Path::to_owned)
         .collect();
-    let mut made = Vec::new();
+    let mut created_dirs = Vec::new();
     for part in missing.into_iter().rev() {
         std::fs::create_dir(&part).map_err(|err| (part.clone(), err))?;
-        made.push(part);
+        created_dirs.push(part);
     }
-    Ok(made)
+    Ok(created_dirs)
 }
 
 /// The packages that provide the worker's missing programs.
 pub fn missing_programs() -> Vec<&'static str> {
-    let found = PROGRAMS
+    let missing = PROGRAMS
         .iter()
         .filter(|(name, package)| check_program(name, package).outcome == PreflightOutcome::Failed);
-    let mut packages: Vec<&str> = found.map(|(_, package)| *package).collect();
+    let mut packages: Vec<&str> = missing.map(|(_, package)| *package).collect();
     packages.dedup();
     packages
 }
@@ -206,11 +206,11 @@ fn check_program(name: &str, package: &str) -> PreflightFinding {
         .split(':')
         .filter(|folder| !folder.is_empty())
         .chain(ADMIN_PATH);
-    let found = folders
+    let program_path = folders
         .map(|folder| Path::new(folder).join(name))
         .find(|file| file.is_file());
     let root = rustix::process::geteuid().is_root();
-    match found {
+    match program_path {
         Some(file) => {
             let version = if name == "git" {
                 version_of(&file)
@@ -238,13 +238,13 @@ fn check_program(name: &str, package: &str) -> PreflightFinding {
 }
 
 fn version_of(file: &Path) -> String {
-    let said = Command::new(file)
+    let output = Command::new(file)
         .arg("--version")
         .stdin(Stdio::null())
         .output();
-    match said {
-        Ok(said) if said.status.success() => {
-            String::from_utf8_lossy(&said.stdout).trim().to_owned()
+    match output {
+        Ok(output) if output.status.success() => {
+            String::from_utf8_lossy(&output.stdout).trim().to_owned()
         }
         _ => file.display().to_string(),
     }
@@ -277,7 +277,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
         .await;
     match answer {
         Ok(who) => {
-            let said = format!(
+            let detail = format!(
                 "{} at {members}, signed in as {} ({})",
                 who.farm, who.name, who.role
             );
@@ -299,7 +299,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
                 )
             };
             let mut findings = vec![
-                finding("farm", PreflightOutcome::Passed, said, None),
+                finding("farm", PreflightOutcome::Passed, detail, None),
                 version,
             ];
             findings.extend(store::of_farm(&client).await);
@@ -327,13 +327,13 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
 
 /// The resources of one kind. A caller with limited access gets only those that it can see.
 async fn list_resources(client: &FarmClient, kind: &str) -> Vec<v1::Resource> {
-    let asked = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let request = v1::ListResourcesRequest {
             kind: kind.to_owned(),
         };
         member.resources().list_resources(request).await
     });
-    asked.await.map(|found| found.resources).unwrap_or_default()
+    call.await.map(|found| found.resources).unwrap_or_default()
 }
 
 /// Finds the repositories and teams whose statuses or notifications are not delivered.
@@ -368,32 +368,49 @@ async fn check_repositories(client: &FarmClient) -> Vec<PreflightFinding> {
     let parsed = documents
         .iter()
         // A URL that includes its team is that team's own, and reading the document would drop it.
-        .filter(|found| !found.document.contains(&format!("farm:{}/", found.team)))
-        .filter_map(|found| resource::parse("", &found.document).into_result().ok());
-    let repositories = parsed.flatten().filter_map(|found| match found {
-        Resource::Repository(repository) => Some(repository),
-        _ => None,
-    });
+        .filter(|repository_resource| {
+            !repository_resource
+                .document
+                .contains(&format!("farm:{}/", repository_resource.team))
+        })
+        .filter_map(|repository_resource| {
+            resource::parse("", &repository_resource.document)
+                .into_result()
+                .ok()
+        });
+    let repositories =
+        parsed
+            .flatten()
+            .filter_map(|repository_resource| match repository_resource {
+                Resource::Repository(repository) => Some(repository),
+                _ => None,
+            });
     let all: Vec<RepositorySpec> = repositories.collect();
     let foreign = all.iter().filter_map(|repository| {
         let owner = owner_of_hosted(all.iter(), repository.hosted()?)?;
         (*owner != repository.team).then(|| {
             let (name, url) = (&repository.name, &repository.url);
-            let found = format!(
+            let repository_resource = format!(
                 "{name} of team {} uses {url}, which belongs to team {owner}",
                 repository.team
             );
             let fix = format!(
                 "give {name} its own URL and run `oast apply`; until then, it starts no runs"
             );
-            finding("repository", PreflightOutcome::Limited, found, Some(&fix))
+            finding(
+                "repository",
+                PreflightOutcome::Limited,
+                repository_resource,
+                Some(&fix),
+            )
         })
     });
     let mut findings: Vec<PreflightFinding> = foreign.collect();
-    for found in &documents {
-        let problems = std::iter::once(&found.poll_error).chain(&found.warnings);
+    for repository_resource in &documents {
+        let problems =
+            std::iter::once(&repository_resource.poll_error).chain(&repository_resource.warnings);
         findings.extend(problems.filter(|text| !text.is_empty()).map(|text| {
-            let text = format!("{}: {}", found.name, plain(text));
+            let text = format!("{}: {}", repository_resource.name, plain(text));
             finding("repository", PreflightOutcome::Limited, text, None)
         }));
     }

@@ -84,10 +84,10 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
 
 fn find<'a>(all: &'a [ExplainedCode], code: &str) -> Result<&'a ExplainedCode, CliError> {
     // Users may copy a code with its brackets, or type it in lower case.
-    let wanted = code.trim_matches(['[', ']', ':']).to_ascii_uppercase();
-    let found = all.iter().find(|one| one.code == wanted);
-    found.ok_or_else(|| {
-        let near = suggest::nearest(&wanted, all.iter().map(|one| one.code.as_str()));
+    let normalized_code = code.trim_matches(['[', ']', ':']).to_ascii_uppercase();
+    let entry = all.iter().find(|one| one.code == normalized_code);
+    entry.ok_or_else(|| {
+        let near = suggest::nearest(&normalized_code, all.iter().map(|one| one.code.as_str()));
         let hint = match near {
             Some(near) => format!("did you mean `{near}`?"),
             None => "`oast errors list` shows all codes".to_owned(),
@@ -111,9 +111,9 @@ fn reasons() -> impl Iterator<Item = ExplainedCode> {
     rows.filter_map(|row| {
         let mut cells = row.trim_end_matches('|').split(" | ");
         let code = cells.next()?.trim_end_matches('`');
-        let known = code.chars().all(|c| c.is_ascii_uppercase() || c == '_');
+        let is_reason_code = code.chars().all(|c| c.is_ascii_uppercase() || c == '_');
         let (_, meaning, way) = (cells.next()?, cells.next()?, cells.next().unwrap_or(""));
-        known.then(|| ExplainedCode {
+        is_reason_code.then(|| ExplainedCode {
             code: code.to_owned(),
             meaning: sentence(meaning),
             way: sentence(way),

@@ -65,16 +65,16 @@ pub async fn list(
         Ok(_) => name.clone_into(&mut request.rollout),
         Err(_) => name.clone_into(&mut request.fleet),
     }
-    let found = connect
+    let response = connect
         .client()?
         .call(|member| {
             let request = request.clone();
             async move { member.diagnosis().list_evidence(request).await }
         })
         .await?;
-    let texts = found.evidence.iter().map(|one| render(one, usize::MAX));
+    let texts = response.evidence.iter().map(|one| render(one, usize::MAX));
     let text = texts.collect::<Vec<_>>().join("\n");
-    let all: Vec<json::InstanceEvidence> = found.evidence.into_iter().map(Into::into).collect();
+    let all: Vec<json::InstanceEvidence> = response.evidence.into_iter().map(Into::into).collect();
     let empty =
         "No evidence is stored. It is collected from failed instances whose pipeline has `app`.";
     output.list(&all, |one| &one.instance, empty, |_| text)?;

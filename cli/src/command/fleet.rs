@@ -123,13 +123,13 @@ pub async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<P
     let request = v1::ListFleetsRequest {
         team: connect.explicit_team().unwrap_or_default(),
     };
-    let found = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.fleets().list_fleets(request).await }
         })
         .await?;
-    let fleets: Vec<_> = found.fleets.into_iter().map(json::Fleet::from).collect();
+    let fleets: Vec<_> = response.fleets.into_iter().map(json::Fleet::from).collect();
     let empty = "There are no fleets yet. Create one with `oast apply -f FILE`.";
     output.list(
         &fleets,
@@ -209,7 +209,7 @@ async fn watch(
     let redraw = output.is_text() && std::io::stdout().is_terminal();
     // Several values do not form one JSON document, so print one per line.
     let each = output.streaming();
-    let ended = follower
+    let follow_end = follower
         .until_end(None, |event, _| {
             match event {
                 FollowEvent::Fleet(fleet) => {
@@ -234,7 +234,7 @@ async fn watch(
             Ok(())
         })
         .await?;
-    Ok(if ended == FollowEnd::Interrupted {
+    Ok(if follow_end == FollowEnd::Interrupted {
         ProcessExit::Interrupted
     } else {
         ProcessExit::Ok

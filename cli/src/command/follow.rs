@@ -125,8 +125,8 @@ impl<'a> StreamFollower<'a> {
             };
             pump(client, &sender, open, |run: v1::Run| {
                 seq.set(run.seq);
-                let ended = run.ended;
-                (FollowEvent::Run(run), ended)
+                let is_ended = run.ended;
+                (FollowEvent::Run(run), is_ended)
             })
             .await?;
             Ok(StreamKind::State)
@@ -151,8 +151,8 @@ impl<'a> StreamFollower<'a> {
             };
             pump(client, &sender, open, |rollout: v1::Rollout| {
                 seq.set(rollout.seq);
-                let ended = rollout.ended;
-                (FollowEvent::Rollout(rollout), ended)
+                let is_ended = rollout.ended;
+                (FollowEvent::Rollout(rollout), is_ended)
             })
             .await?;
             Ok(StreamKind::State)
@@ -272,10 +272,10 @@ impl<'a> StreamFollower<'a> {
                     opened
                 }
             };
-            pump_to_end(client, &sender, open, |found: v1::FleetLogLines| {
-                let last = found.lines.iter().map(|line| line.at_us).max();
+            pump_to_end(client, &sender, open, |log_lines: v1::FleetLogLines| {
+                let last = log_lines.lines.iter().map(|line| line.at_us).max();
                 newest.set(newest.get().max(last));
-                (FollowEvent::FleetLines(found), false)
+                (FollowEvent::FleetLines(log_lines), false)
             })
             .await?;
             Ok(StreamKind::Logs)
@@ -287,9 +287,9 @@ impl<'a> StreamFollower<'a> {
         let (client, sender) = (self.client, self.sender.clone());
         self.states += 1;
         self.work.push(Box::pin(async move {
-            let found = evidence::of_rollouts(client, &rollouts).await;
+            let evidence_items = evidence::of_rollouts(client, &rollouts).await;
             // The receiver may be gone.
-            let _ = sender.send(FollowEvent::Evidence(found)).await;
+            let _ = sender.send(FollowEvent::Evidence(evidence_items)).await;
             Ok(StreamKind::State)
         }));
     }

@@ -237,16 +237,22 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             } => {
                 let client = connect.client()?;
                 // Report a mistyped name before writing anything.
-                let found = get(&client, version).await?;
-                if !revoked && let Some(why) = export::revocation_message(&found) {
+                let image_version = get(&client, version).await?;
+                if !revoked && let Some(why) = export::revocation_message(&image_version) {
                     let hint = "add --revoked to export it anyway; `oast image list` shows the other versions";
                     return Err(CliError::failed(why).hint(hint).into());
                 }
-                let planned = checksum.plan(&client, &found.version, *format, output, *force);
+                let planned =
+                    checksum.plan(&client, &image_version.version, *format, output, *force);
                 let planned = planned.await?;
                 let exit = match format {
-                    export::ExportFormat::TfvarsJson => export::variables(&found, output, *force)?,
-                    _ => export::export(&client, &found.version, *format, output, *force).await?,
+                    export::ExportFormat::TfvarsJson => {
+                        export::variables(&image_version, output, *force)?
+                    }
+                    _ => {
+                        export::export(&client, &image_version.version, *format, output, *force)
+                            .await?
+                    }
                 };
                 if let Some(checksum) = planned.filter(|_| exit == ProcessExit::Ok) {
                     checksum.write()?;

@@ -83,7 +83,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
         if args.follow {
             follower.run(&id);
         }
-        let ended = follower
+        let follow_end = follower
             .until_end(None, |event, _| {
                 match event {
                     FollowEvent::Run(run) => printer.record_tasks(&run),
@@ -98,7 +98,7 @@ pub async fn print(args: &Args) -> anyhow::Result<ProcessExit> {
                 Ok(())
             })
             .await?;
-        if ended == FollowEnd::Interrupted {
+        if follow_end == FollowEnd::Interrupted {
             return Ok(ProcessExit::Interrupted);
         }
     }
@@ -116,11 +116,11 @@ async fn last_lines(
     printer: &LogPrinter<'_>,
     most: usize,
 ) -> anyhow::Result<Option<(VecDeque<v1::LogLine>, Vec<v1::LogPosition>)>> {
-    let mut kept = VecDeque::new();
+    let mut tail = VecDeque::new();
     let mut positions = BTreeMap::new();
     let mut follower = StreamFollower::new(client);
     follower.logs(id, false, Vec::new());
-    let ended = follower
+    let follow_end = follower
         .until_end(None, |event, _| {
             if let FollowEvent::Lines(lines) = event {
                 for line in lines
@@ -128,9 +128,9 @@ async fn last_lines(
                     .into_iter()
                     .filter(|line| printer.is_selected(line))
                 {
-                    kept.push_back(line);
-                    if kept.len() > most {
-                        kept.pop_front();
+                    tail.push_back(line);
+                    if tail.len() > most {
+                        tail.pop_front();
                     }
                 }
                 for position in lines.positions {
@@ -141,7 +141,7 @@ async fn last_lines(
         })
         .await?;
     let positions = positions.into_values().collect();
-    Ok((ended == FollowEnd::Itself).then_some((kept, positions)))
+    Ok((follow_end == FollowEnd::Itself).then_some((tail, positions)))
 }
 
 struct LogPrinter<'a> {

@@ -175,14 +175,14 @@ impl TemplateArgs {
 
 /// Looks up a distribution release by name.
 fn release(name: &str) -> anyhow::Result<BaseImage> {
-    let mut known = RELEASES
+    let mut bases = RELEASES
         .iter()
         .map(|(distribution, release, _)| BaseImage::Distribution {
             distribution: *distribution,
             release: (*release).to_owned(),
         });
-    let found = known.find(|base| base.to_string() == name);
-    found.with_context(|| {
+    let base_image = bases.find(|base| base.to_string() == name);
+    base_image.with_context(|| {
         format!("unknown base `{name}`: use debian-12, debian-13, ubuntu-22.04 or ubuntu-24.04")
     })
 }

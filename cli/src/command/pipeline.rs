@@ -64,7 +64,7 @@ pub async fn list(
     let request = v1::ListPipelinesRequest {
         team: connect.explicit_team().unwrap_or_default(),
     };
-    let found = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.runs().list_pipelines(request).await }
@@ -74,7 +74,7 @@ pub async fn list(
         let qualified = format!("{}/{}", pipeline.team, pipeline.name);
         name.is_none_or(|name| name == pipeline.name || name == qualified)
     };
-    let pipelines = found.pipelines.into_iter().filter(is_wanted);
+    let pipelines = response.pipelines.into_iter().filter(is_wanted);
     let pipelines: Vec<json::Pipeline> = pipelines.map(json::Pipeline::from).collect();
     if let Some(name) = name.filter(|_| pipelines.is_empty()) {
         let error = CliError::new(

@@ -86,10 +86,10 @@ impl ProgressPrinter {
         // The base is step 0.
         let last = task.steps.len().saturating_sub(1);
         for (place, step) in task.steps.iter().enumerate() {
-            let known = self
+            let previous_phase = self
                 .steps
                 .insert((task.id.clone(), place), step.phase.clone());
-            if known.as_deref() == Some(step.phase.as_str()) {
+            if previous_phase.as_deref() == Some(step.phase.as_str()) {
                 continue;
             }
             let of = format!("[{place}/{last}] {}", plain(&step.title));
@@ -208,9 +208,9 @@ impl ProgressPrinter {
     /// Whether a rollout can have evidence that it did not have at the last call.
     pub fn expects_evidence(&mut self, rollout: &v1::Rollout) -> bool {
         let phases = rollout.batches.iter().map(|batch| batch.phase.as_str());
-        let ended = phases.filter(|phase| *phase != "running").count();
+        let ended_count = phases.filter(|phase| *phase != "running").count();
         let key = format!("{}/evidence", rollout.id);
-        evidence::has_failure(rollout) && self.changed(&key, &ended.to_string())
+        evidence::has_failure(rollout) && self.changed(&key, &ended_count.to_string())
     }
 
     /// Prints the evidence that is new.
@@ -284,9 +284,9 @@ pub fn describe_hook(hook: &v1::RolloutHook) -> String {
 
 /// A gate by its number and key: `gate 2 (webhook)`.
 pub fn gate(rollout: &v1::Rollout, reading: &v1::GateReading) -> String {
-    let known = usize::try_from(reading.gate).ok();
-    let known = known.and_then(|place| rollout.gates.get(place));
-    let key = known.map_or_else(String::new, |key| format!(" ({})", plain(key)));
+    let gate = usize::try_from(reading.gate).ok();
+    let gate = gate.and_then(|place| rollout.gates.get(place));
+    let key = gate.map_or_else(String::new, |key| format!(" ({})", plain(key)));
     format!("gate {}{key}", reading.gate + 1)
 }
 

@@ -94,8 +94,8 @@ struct ConnectOptions {
 }
 
 fn parse_kind(text: &str) -> Result<GitHostKind, String> {
-    let found = GitHostKind::ALL.into_iter().find(|it| it.as_str() == text);
-    found.ok_or_else(|| {
+    let kind = GitHostKind::ALL.into_iter().find(|it| it.as_str() == text);
+    kind.ok_or_else(|| {
         let kinds = GitHostKind::ALL.map(GitHostKind::as_str);
         format!("use one of {}", kinds.join(", "))
     })
@@ -133,9 +133,9 @@ async fn connect(
     let repository = options.configure(before, login.is_some())?;
     let document = file::to_yaml(&Resource::Repository(repository.clone()));
     apply(&client, &document, revision, true).await?;
-    if let Some((value, named)) = login.zip(repository.host_secret()) {
+    if let Some((value, secret_name)) = login.zip(repository.host_secret()) {
         try_login(&repository, &value).await?;
-        store(&client, &team, &named.secret, &value).await?;
+        store(&client, &team, &secret_name.secret, &value).await?;
     }
     apply(&client, &document, revision, false).await?;
     let request = v1::ConnectRepositoryRequest {
@@ -330,14 +330,14 @@ async fn find(
     team: &str,
     name: &str,
 ) -> anyhow::Result<Option<(RepositorySpec, u64)>> {
-    let listed = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let kind = "Repository".to_owned();
         let request = v1::ListResourcesRequest { kind };
         member.resources().list_resources(request).await
     });
-    let mut all = listed.await?.resources.into_iter();
-    let found = all.find(|it| it.team == team && scoped::split(&it.name).1 == name);
-    let parsed = found.map(|it| Ok((parse(&it.document)?, it.revision)));
+    let mut all = call.await?.resources.into_iter();
+    let repository = all.find(|it| it.team == team && scoped::split(&it.name).1 == name);
+    let parsed = repository.map(|it| Ok((parse(&it.document)?, it.revision)));
     parsed.transpose()
 }
 

@@ -137,13 +137,13 @@ pub(super) async fn find(
     let request = v1::ListResourcesRequest {
         kind: kind.map_or(String::new(), |kind| kind.word().to_owned()),
     };
-    let found = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.resources().list_resources(request).await }
         })
         .await?;
-    Ok(found
+    Ok(response
         .resources
         .into_iter()
         .map(json::Resource::from)
@@ -168,17 +168,17 @@ pub async fn list(
     kind: Option<KindArgument>,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let mut found = find(&client, kind).await?;
+    let mut resources = find(&client, kind).await?;
     if let Some(team) = connect.explicit_team() {
-        found.retain(|resource| belongs_to(resource, &team));
+        resources.retain(|resource| belongs_to(resource, &team));
     }
     let empty = "There are no resources yet. Create them with `oast apply -f FILE`.";
     output.list(
-        &found,
+        &resources,
         |resource| &resource.name,
         empty,
-        |found| {
-            let rows = found.iter().map(|resource| {
+        |resources| {
+            let rows = resources.iter().map(|resource| {
                 [
                     resource.kind.clone(),
                     resource.name.clone(),
@@ -189,7 +189,7 @@ pub async fn list(
             table(["KIND", "NAME", "TEAM", "REVISION"], rows)
         },
     )?;
-    found.iter().for_each(print_warnings);
+    resources.iter().for_each(print_warnings);
     Ok(ProcessExit::Ok)
 }
 
@@ -213,27 +213,29 @@ pub async fn show(
     name: &str,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let mut found = find(&client, Some(kind)).await?;
+    let mut resources = find(&client, Some(kind)).await?;
     let is_scoped = !matches!(kind, KindArgument::Team) && !name.contains('/');
     if let Some(team) = connect.team()?.filter(|_| is_scoped)
         && (connect.has_team_flag()
-            || found
+            || resources
                 .iter()
                 .any(|one| belongs_to(one, &team) && scoped::bare(&one.name) == name))
     {
-        found.retain(|resource| belongs_to(resource, &team));
+        resources.retain(|resource| belongs_to(resource, &team));
     }
     let (prefix, bare) = scoped::split(name);
     // The name of a team, or the team in a name, may be a former one.
-    let meant = found.iter().find(|one| match kind {
+    let target = resources.iter().find(|one| match kind {
         KindArgument::Team => belongs_to(one, name),
         _ => scoped::bare(&one.name) == bare && prefix.is_some_and(|team| belongs_to(one, team)),
     });
-    let meant = meant.map_or(name, |one| one.name.as_str());
-    let visible = found.iter().map(|found| (&*found.name, &*found.team));
-    let key = match scoped::resolve(meant, visible, false) {
+    let target = target.map_or(name, |one| one.name.as_str());
+    let visible = resources
+        .iter()
+        .map(|resources| (&*resources.name, &*resources.team));
+    let key = match scoped::resolve(target, visible, false) {
         // After a rename or a move, a key can begin with another name than that of its team.
-        _ if found.iter().any(|one| one.name == meant) => Some(meant.to_owned()),
+        _ if resources.iter().any(|one| one.name == target) => Some(target.to_owned()),
         NameLookup::Found(key) => Some(key),
         NameLookup::Missing => None,
         NameLookup::Choices(choices) => {
@@ -241,7 +243,7 @@ pub async fn show(
             return Err(CliError::usage(scoped::describe_choices(&word, name, &choices)).into());
         }
     };
-    match found
+    match resources
         .into_iter()
         .find(|resource| Some(&resource.name) == key.as_ref())
     {

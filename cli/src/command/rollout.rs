@@ -200,12 +200,12 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let id = resolve(&client, of, false).await?;
                 let fleet = get(&client, &id).await?.fleet;
                 let limit = timeout.map(TimeSpan::duration);
-                let ended = grid::follow(&client, &id, &fleet, limit).await?;
-                if ended.as_ref().is_some_and(evidence::has_failure) {
-                    let found = evidence::of_rollouts(&client, &[id]).await;
-                    ProgressPrinter::new().evidence(found);
+                let final_rollout = grid::follow(&client, &id, &fleet, limit).await?;
+                if final_rollout.as_ref().is_some_and(evidence::has_failure) {
+                    let evidence_items = evidence::of_rollouts(&client, &[id]).await;
+                    ProgressPrinter::new().evidence(evidence_items);
                 }
-                Ok(grid::exit(ended.as_ref()))
+                Ok(grid::exit(final_rollout.as_ref()))
             }
             RolloutCommand::Status { of, timeout, .. } | RolloutCommand::Watch { of, timeout } => {
                 let client = connect.client()?;
@@ -255,12 +255,12 @@ async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<
         Ok(fleet) => fleet,
         Err(status) => return Err(mistakes::explain_missing_fleet(client, of, status).await),
     };
-    let found = if fleet.active_rollout.is_empty() && !active {
+    let rollout_id = if fleet.active_rollout.is_empty() && !active {
         fleet.last_rollout
     } else {
         fleet.active_rollout
     };
-    if found.is_empty() {
+    if rollout_id.is_empty() {
         let what = if active {
             "has no active rollout"
         } else {
@@ -272,7 +272,7 @@ async fn resolve(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<
                 .into(),
         );
     }
-    Ok(found)
+    Ok(rollout_id)
 }
 
 /// Lists a fleet's rollouts.
@@ -349,13 +349,13 @@ pub async fn show(
     let client = connect.client()?;
     let id = resolve(&client, of, false).await?;
     let rollout = get(&client, &id).await?;
-    let found = match evidence::has_failure(&rollout) {
+    let evidence_items = match evidence::has_failure(&rollout) {
         true => evidence::of_rollouts(&client, std::slice::from_ref(&id)).await,
         false => Vec::new(),
     };
-    let text = evidence::excerpt(&found) + &detail(&rollout);
-    let shown = WithEvidence::new(json::Rollout::from(rollout), found);
-    output.one(&id, &shown, || text)?;
+    let text = evidence::excerpt(&evidence_items) + &detail(&rollout);
+    let json_output = WithEvidence::new(json::Rollout::from(rollout), evidence_items);
+    output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
 

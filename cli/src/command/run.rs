@@ -323,10 +323,10 @@ pub fn next_steps(run: &v1::Run) -> Option<String> {
 
 /// The run's parent span, from the `TRACEPARENT` variable of a traced build.
 fn trace_parent() -> String {
-    let said = process_env("TRACEPARENT").unwrap_or_default();
-    match said.parse::<TraceSpan>() {
+    let header = process_env("TRACEPARENT").unwrap_or_default();
+    match header.parse::<TraceSpan>() {
         Ok(span) => span.to_string(),
-        Err(_) if said.is_empty() => said,
+        Err(_) if header.is_empty() => header,
         Err(problem) => {
             note(format!("warning: TRACEPARENT is ignored: {problem}"));
             String::new()
@@ -345,10 +345,10 @@ async fn local(
         return Ok(None);
     };
     let own = pipeline.team.to_string();
-    if let Some(said) = connect.explicit_team()
-        && !is_same_team(connect, &said, &own).await?
+    if let Some(explicit_team) = connect.explicit_team()
+        && !is_same_team(connect, &explicit_team, &own).await?
     {
-        let message = format!("the pipeline belongs to team `{own}`, not to `{said}`");
+        let message = format!("the pipeline belongs to team `{own}`, not to `{explicit_team}`");
         return Err(CliError::usage(message)
             .hint(format!(
                 "omit --team and unset OAST_TEAM, or change `team:` in {file}"
@@ -413,18 +413,18 @@ fn read_valid_pipeline(path: &Path) -> anyhow::Result<Option<Pipeline>> {
         }
         Err(err) => return Err(err).with_context(|| format!("cannot read {file}")),
     };
-    let found = pipeline::parse(&file, &text);
-    crate::validate::print_problems(&file, &text, found.problems)?;
-    Ok(found.value)
+    let parse_result = pipeline::parse(&file, &text);
+    crate::validate::print_problems(&file, &text, parse_result.problems)?;
+    Ok(parse_result.value)
 }
 
 fn check_inputs_declared(pipeline: &Pipeline, vars: &[(String, String)]) -> anyhow::Result<()> {
     for (name, _) in vars {
         if !pipeline.inputs.contains_key(name.as_str()) {
-            let known: Vec<&str> = pipeline.inputs.keys().map(AsRef::as_ref).collect();
-            let hint = match known.as_slice() {
+            let declared_inputs: Vec<&str> = pipeline.inputs.keys().map(AsRef::as_ref).collect();
+            let hint = match declared_inputs.as_slice() {
                 [] => "the pipeline declares no inputs".to_owned(),
-                known => format!("the pipeline declares {}", known.join(", ")),
+                declared_inputs => format!("the pipeline declares {}", declared_inputs.join(", ")),
             };
             return Err(
                 CliError::usage(format!("--var {name}: there is no such input"))
@@ -470,13 +470,13 @@ pub async fn show(
     let client = connect.client()?;
     let id = find_run(&client, connect, argument).await?;
     let run = get(&client, &id).await?;
-    let found = match run.phase.as_str() {
+    let evidence_items = match run.phase.as_str() {
         "succeeded" => Vec::new(),
         _ => evidence::of_rollouts(&client, &run.rollouts).await,
     };
-    let text = evidence::excerpt(&found) + &detail(&run);
-    let shown = WithEvidence::new(json::Run::from(run), found);
-    output.one(&id, &shown, || text)?;
+    let text = evidence::excerpt(&evidence_items) + &detail(&run);
+    let json_output = WithEvidence::new(json::Run::from(run), evidence_items);
+    output.one(&id, &json_output, || text)?;
     Ok(ProcessExit::Ok)
 }
 
@@ -614,9 +614,9 @@ fn detail(run: &v1::Run) -> String {
         };
         let _ = writeln!(text, " {since}");
         // A step's failure reason is printed below the step.
-        let told = task.steps.iter().any(|step| !step.reason.is_empty());
+        let has_step_reason = task.steps.iter().any(|step| !step.reason.is_empty());
         for (label, why) in [("waiting", &task.waiting), ("reason", &task.reason)] {
-            let is_told = told && label == "reason";
+            let is_told = has_step_reason && label == "reason";
             if !why.is_empty() && !is_told {
                 let _ = writeln!(text, "  {label}: {}", plain(why));
             }

@@ -317,12 +317,12 @@ pub(super) async fn team_of(
         .await?;
     let mut teams = own_teams(who);
     if teams.is_empty() {
-        let listed = client.call(|member| async move {
+        let call = client.call(|member| async move {
             let kind = "Team".to_owned();
             let request = v1::ListResourcesRequest { kind };
             member.resources().list_resources(request).await
         });
-        teams.extend(listed.await?.resources.into_iter().map(|team| team.name));
+        teams.extend(call.await?.resources.into_iter().map(|team| team.name));
     }
     match <[String; 1]>::try_from(Vec::from_iter(teams)) {
         Ok([team]) => Ok(team),
@@ -419,7 +419,7 @@ pub async fn list(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let owner = SecretOwner::find(connect, &client, fleet).await?;
-    let found = client
+    let response = client
         .call(|member| {
             let SecretOwner { team, fleet } = owner.clone();
             async move {
@@ -430,7 +430,7 @@ pub async fn list(
             }
         })
         .await?;
-    let secrets = found.secrets.into_iter().chain(found.fleet_secrets);
+    let secrets = response.secrets.into_iter().chain(response.fleet_secrets);
     let secrets: Vec<_> = secrets.map(json::Secret::from).collect();
     let empty = match fleet {
         Some(fleet) => format!(
@@ -465,7 +465,7 @@ pub async fn list(
     for advice in secrets.iter().filter_map(restart_advice) {
         note(advice);
     }
-    for line in found.vaults.iter().flat_map(describe_vault) {
+    for line in response.vaults.iter().flat_map(describe_vault) {
         note(plain(&line));
     }
     Ok(ProcessExit::Ok)

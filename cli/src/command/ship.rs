@@ -170,7 +170,7 @@ impl ExportWatch<'_> {
             };
             let idle = message.changes.is_empty();
             for change in &message.changes {
-                let ended = match &change.what {
+                let ended_run = match &change.what {
                     Some(What::Run(run)) if run.ended => Some(run),
                     _ => None,
                 };
@@ -181,11 +181,11 @@ impl ExportWatch<'_> {
                             .await
                             .context("cannot spool an event")?;
                     }
-                    if let Some(run) = ended {
+                    if let Some(run) = ended_run {
                         self.export_log(&run.id).await?;
                     }
                 }
-                if let Some((run, traces)) = ended.zip(self.traces) {
+                if let Some((run, traces)) = ended_run.zip(self.traces) {
                     self.export_trace(traces, run).await?;
                 }
             }
@@ -207,11 +207,11 @@ impl ExportWatch<'_> {
         if !self.intake.records() {
             return Ok(());
         }
-        let listed = self.client.call(|member: MemberClient| async move {
+        let call = self.client.call(|member: MemberClient| async move {
             let request = v1::ListFleetsRequest::default();
             member.fleets().list_fleets(request).await
         });
-        let fleets = match listed.await {
+        let fleets = match call.await {
             Ok(found) => found.fleets,
             Err(status) => {
                 info!(
@@ -242,11 +242,11 @@ impl ExportWatch<'_> {
                 page_size: AUDIT_PAGE,
                 ..v1::ListAuditRequest::default()
             };
-            let listed = self.client.call(|member: MemberClient| {
+            let call = self.client.call(|member: MemberClient| {
                 let request = request.clone();
                 async move { member.operator().list_audit(request).await }
             });
-            match listed.await {
+            match call.await {
                 Ok(found) if found.changes.is_empty() => return Ok(()),
                 Ok(found) => {
                     for record in &found.changes {
@@ -276,11 +276,11 @@ impl ExportWatch<'_> {
             let request = v1::GetRolloutRequest {
                 rollout: id.clone(),
             };
-            let found = self.client.call(|member: MemberClient| {
+            let response = self.client.call(|member: MemberClient| {
                 let request = request.clone();
                 async move { member.fleets().get_rollout(request).await }
             });
-            match found.await {
+            match response.await {
                 Ok(rollout) => rollouts.push(rollout),
                 // Pruned in the meantime.
                 Err(status) if status.code() == Code::NotFound => {}

@@ -7,7 +7,7 @@ use crate::fail::CliError;
 use crate::output::plain;
 
 /// Resolves a step's number from a number, a title, or a unique part of a title.
-pub fn number(run: &v1::Run, wanted: &str) -> Result<usize, CliError> {
+pub fn number(run: &v1::Run, step_name: &str) -> Result<usize, CliError> {
     let bake = run.tasks.iter().find(|task| task.kind == "bake");
     let steps = bake.map(|task| task.steps.as_slice()).unwrap_or_default();
     if steps.is_empty() {
@@ -16,20 +16,20 @@ pub fn number(run: &v1::Run, wanted: &str) -> Result<usize, CliError> {
             run.id
         )));
     }
-    let number = wanted.parse::<usize>().ok();
+    let number = step_name.parse::<usize>().ok();
     if let Some(number) = number.filter(|number| *number < steps.len()) {
         return Ok(number);
     }
-    if let Some(place) = steps.iter().position(|step| step.title == wanted) {
+    if let Some(place) = steps.iter().position(|step| step.title == step_name) {
         return Ok(place);
     }
-    let part = wanted.to_lowercase();
+    let part = step_name.to_lowercase();
     let has = |step: &v1::Step| step.title.to_lowercase().contains(&part);
     let mut like = (0..steps.len()).filter(|place| has(&steps[*place]));
     let message = match (like.next(), like.next()) {
         (Some(place), None) => return Ok(place),
-        (Some(_), Some(_)) => format!("more than one step of run {} matches `{wanted}`", run.id),
-        (None, _) => format!("run {} has no step `{wanted}`", run.id),
+        (Some(_), Some(_)) => format!("more than one step of run {} matches `{step_name}`", run.id),
+        (None, _) => format!("run {} has no step `{step_name}`", run.id),
     };
     let all = steps.iter().enumerate();
     let all = all.map(|(number, step)| format!("{number} {}", plain(&step.title)));

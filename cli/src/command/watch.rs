@@ -197,7 +197,7 @@ pub async fn follow_run(
     };
     let mut last: Option<v1::Run> = None;
     let each = output.format == crate::output::OutputFormat::Jsonl;
-    let ended = follower
+    let follow_end = follower
         .until_end(timeout, |event, follower| {
             match event {
                 FollowEvent::Run(run) => {
@@ -234,7 +234,7 @@ pub async fn follow_run(
             Ok(())
         })
         .await?;
-    if let Some(exit) = report_detached(ended, "run", id) {
+    if let Some(exit) = report_detached(follow_end, "run", id) {
         return Ok(exit);
     }
     let Some(run) = last.filter(|run| run.ended) else {
@@ -262,8 +262,8 @@ pub async fn follow_rollout(
     timeout: Option<Duration>,
 ) -> anyhow::Result<ProcessExit> {
     let each = output.format == crate::output::OutputFormat::Jsonl;
-    let (exit, ended) = await_rollout(client, id, each.then_some(output), timeout).await?;
-    if let Some(rollout) = ended.filter(|_| !each) {
+    let (exit, final_rollout) = await_rollout(client, id, each.then_some(output), timeout).await?;
+    if let Some(rollout) = final_rollout.filter(|_| !each) {
         let text = rollout::detail(&rollout);
         output.one(id, &json::Rollout::from(rollout), || text)?;
     }
@@ -282,7 +282,7 @@ pub async fn await_rollout(
     follower.rollout(id);
     let mut story = ProgressPrinter::new();
     let mut last: Option<v1::Rollout> = None;
-    let ended = follower
+    let follow_end = follower
         .until_end(timeout, |event, follower| {
             match event {
                 FollowEvent::Rollout(rollout) => {
@@ -313,7 +313,7 @@ pub async fn await_rollout(
             Ok(())
         })
         .await?;
-    if let Some(exit) = report_detached(ended, "rollout", id) {
+    if let Some(exit) = report_detached(follow_end, "rollout", id) {
         return Ok((exit, None));
     }
     let Some(rollout) = last.filter(|rollout| rollout.ended) else {
@@ -323,8 +323,8 @@ pub async fn await_rollout(
 }
 
 /// If following stopped early, prints how to resume it and returns the exit code.
-fn report_detached(ended: FollowEnd, noun: &str, id: &str) -> Option<ProcessExit> {
-    let exit = match ended {
+fn report_detached(follow_end: FollowEnd, noun: &str, id: &str) -> Option<ProcessExit> {
+    let exit = match follow_end {
         FollowEnd::Itself => return None,
         FollowEnd::Interrupted => ProcessExit::Interrupted,
         FollowEnd::TimedOut => ProcessExit::TimedOut,

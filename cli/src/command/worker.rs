@@ -94,19 +94,19 @@ impl DaemonArgs {
 }
 
 /// Reads a join token, given literally, in a file (`@FILE`), or on standard input (`-`).
-fn token(said: &str) -> anyhow::Result<Secret<String>> {
+fn token(argument: &str) -> anyhow::Result<Secret<String>> {
     let mut text = Zeroizing::new(String::new());
-    if said == "-" {
+    if argument == "-" {
         io::stdin()
             .lock()
             .take(TOKEN_MAX)
             .read_to_string(&mut text)?;
-    } else if let Some(file) = said.strip_prefix('@') {
+    } else if let Some(file) = argument.strip_prefix('@') {
         let opened =
             File::open(file).with_context(|| format!("cannot read the token from {file}"))?;
         opened.take(TOKEN_MAX).read_to_string(&mut text)?;
     } else {
-        text.push_str(said);
+        text.push_str(argument);
     }
     // In an Azure VM's user data, the guest daemon's identity follows the token as a comment.
     let token = text.split("\n#").next().unwrap_or_default();

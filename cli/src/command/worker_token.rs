@@ -103,7 +103,7 @@ async fn create(
         worker: name.unwrap_or_default().to_owned(),
         ttl_ms: ttl.as_millis(),
     };
-    let made = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.worker_tokens().create_worker_token(request).await }
@@ -113,21 +113,21 @@ async fn create(
     // The shell prints the token with a builtin, so it never appears in a process list.
     let join = format!(
         "printf %s {} | oast worker join{name} --coordinator {} --ca-hash {}",
-        made.token,
-        made.addresses.join(","),
-        made.ca_hash
+        response.token,
+        response.addresses.join(","),
+        response.ca_hash
     );
     if command {
         output.one(&join, &join, || format!("{join}\n"))?;
         return Ok(ProcessExit::Ok);
     }
     let json = serde_json::json!({
-        "token": made.token,
-        "caHash": made.ca_hash,
-        "coordinators": made.addresses,
-        "expiresAtMs": made.expires_at_ms,
+        "token": response.token,
+        "caHash": response.ca_hash,
+        "coordinators": response.addresses,
+        "expiresAtMs": response.expires_at_ms,
     });
-    output.one(&made.token, &json, || format!("{}\n", made.token))?;
+    output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
         note(
             "The token admits one worker and will not be shown again. Run this as root on the worker's host:",
@@ -139,13 +139,13 @@ async fn create(
 
 async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let found = client
+    let response = client
         .call(|member| async move {
             let request = v1::ListWorkerTokensRequest {};
             member.worker_tokens().list_worker_tokens(request).await
         })
         .await?;
-    let tokens: Vec<JoinTokenOutput> = found
+    let tokens: Vec<JoinTokenOutput> = response
         .tokens
         .into_iter()
         .map(JoinTokenOutput::from)

@@ -84,7 +84,7 @@ pub(super) fn detect(
     release: DebianRelease,
     chosen: Option<ProjectKind>,
 ) -> anyhow::Result<(Option<AppRecipe>, Vec<String>)> {
-    let (mut found, mut advice) = (None, Vec::new());
+    let (mut detected_recipe, mut advice) = (None, Vec::new());
     for &kind in ProjectKind::value_variants() {
         if chosen.is_some_and(|chosen| chosen != kind) {
             continue;
@@ -96,7 +96,7 @@ pub(super) fn detect(
             }
             continue;
         };
-        if found.is_some() {
+        if detected_recipe.is_some() {
             advice.push(format!(
                 "Note: {marker} was not used; {option} builds from it."
             ));
@@ -118,13 +118,13 @@ pub(super) fn detect(
                     ));
                 }
                 advice.extend(recipe.notes.iter().map(|note| format!("Note: {note}.")));
-                found = Some(recipe);
+                detected_recipe = Some(recipe);
             }
             Err(reason) if chosen.is_some() => bail!("{reason}"),
             Err(reason) => advice.push(format!("Note: {marker} was not used: {reason}.")),
         }
     }
-    if found.is_none() {
+    if detected_recipe.is_none() {
         if advice.is_empty() {
             advice.push(
                 "Note: this directory has no Dockerfile, and no PHP, Java, Go, Python or Node.js project."
@@ -133,7 +133,7 @@ pub(super) fn detect(
         }
         advice.extend(projects_below(files));
     }
-    Ok((found, advice))
+    Ok((detected_recipe, advice))
 }
 
 /// A note that names the projects in subdirectories, each with the file that shows it.
@@ -141,7 +141,7 @@ fn projects_below(files: &RepositoryFiles) -> Option<String> {
     const SHOWN: usize = 8;
     let kinds = ProjectKind::value_variants().iter();
     let markers: Vec<&str> = kinds.flat_map(|kind| kind.markers()).copied().collect();
-    let (mut directories, mut found) = (Vec::<String>::new(), Vec::new());
+    let (mut directories, mut projects) = (Vec::<String>::new(), Vec::new());
     for path in files.sources(&markers) {
         let Some((directory, _)) = path.rsplit_once('/') else {
             continue;
@@ -152,16 +152,20 @@ fn projects_below(files: &RepositoryFiles) -> Option<String> {
         }
         let mut paths = markers.iter().map(|name| format!("{directory}{name}"));
         if let Some(marker) = paths.find(|marker| files.has(marker)) {
-            found.push(marker.escape_debug().to_string());
+            projects.push(marker.escape_debug().to_string());
             directories.push(directory);
         }
     }
-    let more = if found.len() > SHOWN { " and more" } else { "" };
-    found.truncate(SHOWN);
-    (!found.is_empty()).then(|| {
+    let more = if projects.len() > SHOWN {
+        " and more"
+    } else {
+        ""
+    };
+    projects.truncate(SHOWN);
+    (!projects.is_empty()).then(|| {
         format!(
             "Note: subdirectories have projects: {}{more}. Run `oast init` in one of them.",
-            found.join(", ")
+            projects.join(", ")
         )
     })
 }

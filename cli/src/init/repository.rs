@@ -70,7 +70,7 @@ impl RepositoryFiles {
 
     /// The source files whose names have one of these endings, those near the root first.
     pub(super) fn sources(&self, endings: &[&str]) -> Vec<String> {
-        let (mut found, mut budget) = (Vec::new(), MAX_ENTRIES);
+        let (mut paths, mut budget) = (Vec::new(), MAX_ENTRIES);
         let mut folders = VecDeque::from([String::new()]);
         while let Some(folder) = folders.pop_front() {
             let entries = fs::read_dir(self.root.join(&folder)).into_iter().flatten();
@@ -88,10 +88,10 @@ impl RepositoryFiles {
                 if kind.is_dir() {
                     folders.push_back(format!("{folder}{name}/"));
                 } else if endings.iter().any(|ending| name.ends_with(ending)) {
-                    found.push(format!("{folder}{name}"));
+                    paths.push(format!("{folder}{name}"));
                 }
             }
         }
-        found
+        paths
     }
 }

@@ -34,21 +34,21 @@ fn allows_all(terms: &str, series: &[u32]) -> bool {
 }
 
 fn holds(operator: &str, version: &str, series: &[u32]) -> bool {
-    let wanted = numbers(version);
-    let shared = wanted.len().min(series.len());
+    let required_version = numbers(version);
+    let shared = required_version.len().min(series.len());
     if shared == 0 {
         return true;
     }
-    let order = series[..shared].cmp(&wanted[..shared]);
-    let is_finer = wanted.len() > series.len();
+    let order = series[..shared].cmp(&required_version[..shared]);
+    let is_finer = required_version.len() > series.len();
     match operator {
         ">=" => order.is_ge(),
         ">" => order.is_gt() || (order.is_eq() && is_finer),
         "<=" => order.is_le(),
         "<" => order.is_lt(),
         "!=" => order.is_ne() || is_finer,
-        "~" | "~=" if wanted.len() > 2 => order.is_eq(),
-        "^" | "~" | "~=" => series[0] == wanted[0] && order.is_ge(),
+        "~" | "~=" if required_version.len() > 2 => order.is_eq(),
+        "^" | "~" | "~=" => series[0] == required_version[0] && order.is_ge(),
         _ => order == Ordering::Equal,
     }
 }

@@ -163,7 +163,7 @@ impl DemoContext {
         };
         let page = run_with_watcher(follow, first_page).await?;
         chapter.first_page = page.flatten();
-        let wanted = if good {
+        let expected_version = if good {
             &chapter.run.version
         } else {
             &chapter.rollout.from
@@ -182,7 +182,7 @@ impl DemoContext {
                 .await?;
             self.ui.detail(&line);
         }
-        self.wait_until_settled(wanted).await?;
+        self.wait_until_settled(expected_version).await?;
         chapter.settled = clock.monotonic() - pushed;
         self.ui.detail(&format!(
             "run {} {}: {}",
@@ -229,14 +229,14 @@ impl DemoContext {
         bail!("commit {commit} was pushed but started no run; see the members' logs")
     }
 
-    /// Returns the run as soon as it differs from `known`, using any live member.
-    async fn next_change(&self, known: &Run) -> anyhow::Result<Run> {
+    /// Returns the run as soon as it differs from `last_run`, using any live member.
+    async fn next_change(&self, last_run: &Run) -> anyhow::Result<Run> {
         let clock = SystemClock;
         let end = clock.monotonic() + WAIT;
         while clock.monotonic() < end {
             let request = WatchRunRequest {
-                run: known.id.clone(),
-                after_seq: known.seq,
+                run: last_run.id.clone(),
+                after_seq: last_run.seq,
             };
             // Killing a member breaks its streams, so fail over to another.
             let next = async {
@@ -250,7 +250,7 @@ impl DemoContext {
                 stream.message().await
             };
             match timeout(&clock, Duration::from_secs(2), next).await {
-                Ok(Ok(Some(run))) if run.seq > known.seq || run.ended => return Ok(run),
+                Ok(Ok(Some(run))) if run.seq > last_run.seq || run.ended => return Ok(run),
                 Ok(Ok(_)) => clock.sleep(LOOK).await,
                 Ok(Err(_)) => {
                     self.client.fail_over();
@@ -261,8 +261,8 @@ impl DemoContext {
         }
         bail!(
             "run {} made no progress for {WAIT:?}: {}",
-            known.id,
-            known.phase
+            last_run.id,
+            last_run.phase
         )
     }
 
@@ -411,8 +411,8 @@ impl DemoContext {
         let end = clock.monotonic() + WAIT;
         while clock.monotonic() < end {
             let mut operator = self.client.member().operator();
-            let asked = operator.list_peers(ListPeersRequest::default());
-            match timeout(&clock, Duration::from_secs(1), asked).await {
+            let call = operator.list_peers(ListPeersRequest::default());
+            match timeout(&clock, Duration::from_secs(1), call).await {
                 Ok(Ok(peers)) => {
                     let leader = peers.into_inner().leader;
                     if leader != 0 && leader != other {
@@ -432,11 +432,11 @@ impl DemoContext {
         let end = clock.monotonic() + WAIT;
         while clock.monotonic() < end {
             if let Some(run) = self.open_run().await?
-                && let Some(found) = step_running(&run, title, above)
+                && let Some(running_step) = step_running(&run, title, above)
             {
                 // Let the step run briefly, so that there is work to interrupt.
                 clock.sleep(Duration::from_millis(500)).await;
-                return Ok(found);
+                return Ok(running_step);
             }
             clock.sleep(LOOK).await;
         }
@@ -452,7 +452,7 @@ impl DemoContext {
             let run = self.open_run().await?;
             if let Some(rollout) = run.as_ref().and_then(|run| run.rollouts.last()) {
                 let rollout = self.rollout(rollout).await?;
-                let found = rollout
+                let running_attempt = rollout
                     .batches
                     .iter()
                     .skip(from)
@@ -460,7 +460,7 @@ impl DemoContext {
                     .flat_map(|batch| &batch.attempts)
                     .filter(|attempt| attempt.token > above)
                     .find(|attempt| above > 0 || attempt.ended_at_ms == 0);
-                if let Some(attempt) = found {
+                if let Some(attempt) = running_attempt {
                     return Ok((attempt.worker.clone(), attempt.token));
                 }
             } else if run.is_none() {
@@ -479,12 +479,12 @@ async fn run_with_watcher(
 ) -> anyhow::Result<Option<Option<Duration>>> {
     let mut story = std::pin::pin!(story);
     let mut watched = std::pin::pin!(watched);
-    let mut seen = None;
+    let mut watch_result = None;
     loop {
         tokio::select! {
             biased;
-            told = &mut story => return told.map(|()| seen),
-            value = &mut watched, if seen.is_none() => seen = Some(value),
+            told = &mut story => return told.map(|()| watch_result),
+            value = &mut watched, if watch_result.is_none() => watch_result = Some(value),
         }
     }
 }

@@ -126,18 +126,18 @@ fn slow_step(name: &str, counter: SocketAddr, mark: &str) -> String {
 }
 
 fn without_slow_steps(text: &str) -> String {
-    let mut kept = String::new();
+    let mut kept_text = String::new();
     let mut slow = false;
     for line in text.lines() {
         if let Some(name) = line.strip_prefix("    - name: ") {
             slow = SLOW_STEPS.contains(&name);
         }
         if !slow {
-            kept.push_str(line);
-            kept.push('\n');
+            kept_text.push_str(line);
+            kept_text.push('\n');
         }
     }
-    kept
+    kept_text
 }
 
 #[cfg(test)]

@@ -235,19 +235,20 @@ impl QuickstartLayout {
         let lives = CertificateLifetime::defaults(SystemClock.wall());
         let path = self.root.join(AUTHORITY);
         create_key_directory(&self.root.join("tls"))?;
-        let kept = if path.exists() {
+        let existing_ca = if path.exists() {
             Some(CertificateAuthority::from_bundle(&PemBundle::read(&path)?)?)
         } else {
             None
         };
-        let good =
-            |kept: &CertificateAuthority| kept.certificate().not_after() > lives.now + lives.issuer;
-        let authority = match kept.filter(good) {
-            Some(kept) => kept,
+        let good = |existing_ca: &CertificateAuthority| {
+            existing_ca.certificate().not_after() > lives.now + lives.issuer
+        };
+        let authority = match existing_ca.filter(good) {
+            Some(existing_ca) => existing_ca,
             None => {
-                let made = CertificateAuthority::create_root(FARM, lives.now, ROOT_LIFE)?;
-                made.bundle().replace(&path)?;
-                made
+                let new_ca = CertificateAuthority::create_root(FARM, lives.now, ROOT_LIFE)?;
+                new_ca.bundle().replace(&path)?;
+                new_ca
             }
         };
         let hosts = [Ipv4Addr::LOCALHOST.to_string()];
@@ -274,12 +275,12 @@ impl QuickstartLayout {
 
     fn make_token(&self, name: &str) -> anyhow::Result<()> {
         let path = self.token_path(name);
-        let made = fs::OpenOptions::new()
+        let open_result = fs::OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&path);
-        match made {
+        match open_result {
             Ok(mut file) => file
                 .write_all(random::token().expose().as_bytes())
                 .with_context(|| format!("cannot write {}", path.display())),

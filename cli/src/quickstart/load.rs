@@ -123,13 +123,13 @@ impl LoadGenerator {
         let clock = SystemClock;
         let mut connection = None;
         while !self.stop.is_cancelled() {
-            let asked = timeout(
+            let result = timeout(
                 &clock,
                 PATIENCE,
                 self.request_version(&mut connection, keep),
             )
             .await;
-            let outcome = match asked {
+            let outcome = match result {
                 Ok(outcome) => outcome,
                 Err(_) => Err(format!("no response within {PATIENCE:?}")),
             };
@@ -143,11 +143,11 @@ impl LoadGenerator {
 
     async fn request_version(
         &self,
-        kept: &mut Option<HttpConnection>,
+        idle_connection: &mut Option<HttpConnection>,
         keep: bool,
     ) -> Result<String, String> {
-        let fresh = kept.is_none();
-        let mut connection = match kept.take() {
+        let fresh = idle_connection.is_none();
+        let mut connection = match idle_connection.take() {
             Some(connection) => connection,
             None => {
                 self.counts
@@ -175,16 +175,16 @@ impl LoadGenerator {
         if response.status != 200 {
             return Err(format!("{place}: status {}", response.status.as_u16()));
         }
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if !known.contains(&version) {
+        let known_versions = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if !known_versions.contains(&version) {
             return Err(format!("{place}: unknown version {version:?}"));
         }
-        drop(known);
+        drop(known_versions);
         let option = response.headers.get(header::CONNECTION);
         let is_closing =
             option.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"close"));
         if keep && !is_closing {
-            *kept = Some(connection);
+            *idle_connection = Some(connection);
         }
         Ok(version)
     }

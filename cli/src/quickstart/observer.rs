@@ -55,8 +55,9 @@ impl VersionObserver {
 
     /// Instances that were ever seen with `version`.
     pub fn with(&self, version: &str) -> Vec<String> {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.iter()
+        let observations = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        observations
+            .iter()
             .filter(|(_, v)| v == version)
             .map(|(name, _)| name.clone())
             .collect()
@@ -70,8 +71,8 @@ impl VersionObserver {
             .clone();
         for (name, address) in instances {
             if let Some(version) = fetch_version(address).await {
-                let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-                seen.insert((name, version));
+                let mut observations = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+                observations.insert((name, version));
             }
         }
     }

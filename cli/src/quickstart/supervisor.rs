@@ -47,9 +47,9 @@ pub struct ProcessSupervisor {
 
 impl ProcessSupervisor {
     /// Creates a supervisor that ignores processes under the demo's control.
-    pub fn new(held: HeldProcesses) -> ProcessSupervisor {
+    pub fn new(held_processes: HeldProcesses) -> ProcessSupervisor {
         ProcessSupervisor {
-            held,
+            held: held_processes,
             ..ProcessSupervisor::default()
         }
     }

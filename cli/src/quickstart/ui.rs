@@ -122,9 +122,9 @@ impl SpinnerLine {
     }
 
     /// Sets the progress.
-    pub fn set_position(&self, done: u64) {
+    pub fn set_position(&self, position: u64) {
         if let Some(bar) = &self.bar {
-            bar.set_position(done);
+            bar.set_position(position);
         }
     }
 }

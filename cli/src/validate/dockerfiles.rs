@@ -148,9 +148,9 @@ fn repository_top(file: &Path, pipeline: &Pipeline) -> PathBuf {
 /// The report of a file, which is added if there is none.
 fn report_of<'a>(reports: &'a mut Vec<ValidationReport>, path: &Path) -> &'a mut ValidationReport {
     let file = path.display().to_string();
-    let known = reports.iter().position(|report| report.file == file);
-    let index = known.unwrap_or(reports.len());
-    if known.is_none() {
+    let report_index = reports.iter().position(|report| report.file == file);
+    let index = report_index.unwrap_or(reports.len());
+    if report_index.is_none() {
         reports.push(ValidationReport {
             file,
             text: shown_text(path),

@@ -52,14 +52,14 @@ fn unknown_names(
     let mut problems = Vec::new();
     for (path, key) in LISTS.into_iter().filter(|_| !publishers.is_empty()) {
         let apps = publishers.iter().filter_map(|one| one.app.as_deref());
-        let known: BTreeSet<&String> = match key {
+        let known_names: BTreeSet<&String> = match key {
             "services" => apps.flat_map(|app| app.services.keys()).collect(),
             _ => apps.flat_map(|app| app.commands.keys()).collect(),
         };
-        let known: Vec<&str> = known.into_iter().map(String::as_str).collect();
+        let known_names: Vec<&str> = known_names.into_iter().map(String::as_str).collect();
         for (index, entry) in entries(document, path).iter().enumerate() {
             let node = entry.get("command").unwrap_or(entry);
-            let Some(name) = node.scalar().filter(|name| !known.contains(name)) else {
+            let Some(name) = node.scalar().filter(|name| !known_names.contains(name)) else {
                 continue;
             };
             problems.push(Diagnostic {
@@ -69,7 +69,8 @@ fn unknown_names(
                 place: node.place,
                 path: format!("{path}[{index}]"),
                 message: format!("the pipeline of image `{image}` has no `{name}` in `app.{key}`"),
-                hint: (!known.is_empty()).then(|| format!("it has {}", known.join(", "))),
+                hint: (!known_names.is_empty())
+                    .then(|| format!("it has {}", known_names.join(", "))),
             });
         }
     }

@@ -38,28 +38,28 @@ fn missing_paths(
     place: &CheckoutPlace,
 ) -> Vec<Diagnostic> {
     let beside = place.top.join(&place.prefix);
-    let mut wanted: Vec<(u32, &str)> = Vec::new();
+    let mut source_paths: Vec<(u32, &str)> = Vec::new();
     let stages = pipeline.bake.stages.iter();
     for build in stages.filter_map(|stage| stage.dockerfile.as_ref()) {
         // A Dockerfile that is nowhere is an error of its own.
         let mut directories = beside.ancestors().take_while(|one| *one != place.top);
         if directories.any(|directory| directory.join(&build.path).is_file()) {
-            wanted.push((build.line, build.path.as_str()));
+            source_paths.push((build.line, build.path.as_str()));
         }
     }
     for step in pipeline.bake.all_steps() {
         if let StepAction::Copy(copy) = &step.action
             && copy.source == CopySource::Commit
         {
-            wanted.extend(copy.paths().iter().map(|path| (step.line, path.as_str())));
+            source_paths.extend(copy.paths().iter().map(|path| (step.line, path.as_str())));
         }
     }
-    wanted.retain(|(_, path)| !selects_something(&place.top, path));
-    let warnings = wanted.into_iter().map(|(line, path)| {
-        let shown = shorten(path);
+    source_paths.retain(|(_, path)| !selects_something(&place.top, path));
+    let warnings = source_paths.into_iter().map(|(line, path)| {
+        let short_path = shorten(path);
         let hint = match selects_something(&beside, path) {
             true => format!(
-                "a push reads paths from the top of the repository: write `{}{shown}`",
+                "a push reads paths from the top of the repository: write `{}{short_path}`",
                 place.prefix
             ),
             false => "correct the path, which is relative to the top of the repository".to_owned(),
@@ -67,7 +67,7 @@ fn missing_paths(
         let problem = oast_dockerfile::DockerfileError {
             file: report.file.clone(),
             line,
-            message: format!("`{shown}` matches nothing in the repository"),
+            message: format!("`{short_path}` matches nothing in the repository"),
             hint,
         };
         Diagnostic {
@@ -89,21 +89,21 @@ fn selects_something(top: &Path, path: &str) -> bool {
     let base = glob_base(path);
     let glob = path[base.len()..].trim_matches('/');
     let depth = (!glob.contains("**")).then(|| glob.matches('/').count());
-    let (mut pending, mut seen) = (vec![String::new()], 0);
+    let (mut pending, mut entry_count) = (vec![String::new()], 0);
     while let Some(directory) = pending.pop() {
         let entries = std::fs::read_dir(top.join(base).join(&directory));
         for entry in entries.into_iter().flatten().flatten() {
-            let found = format!("{directory}{}", entry.file_name().to_string_lossy());
+            let entry_path = format!("{directory}{}", entry.file_name().to_string_lossy());
             if entry.file_name() == ".git" {
                 continue;
             }
-            seen += 1;
-            if seen > ENTRIES_MAX || glob_matches(glob, &found) {
+            entry_count += 1;
+            if entry_count > ENTRIES_MAX || glob_matches(glob, &entry_path) {
                 return true;
             }
-            let may_descend = depth.is_none_or(|depth| found.matches('/').count() < depth);
+            let may_descend = depth.is_none_or(|depth| entry_path.matches('/').count() < depth);
             if may_descend && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                pending.push(found + "/");
+                pending.push(entry_path + "/");
             }
         }
     }

@@ -17,8 +17,9 @@ use crate::template_files::LocalFiles;
 /// Adds a report for each file of a template that has a problem.
 pub(super) fn check(reports: &mut Vec<ValidationReport>) {
     let pipelines = reports.iter().filter(|one| one.kind == "pipeline");
-    let found: Vec<ValidationReport> = pipelines.filter_map(template_reports).flatten().collect();
-    reports.extend(found);
+    let new_reports: Vec<ValidationReport> =
+        pipelines.filter_map(template_reports).flatten().collect();
+    reports.extend(new_reports);
 }
 
 fn template_reports(report: &ValidationReport) -> Option<Vec<ValidationReport>> {

@@ -18,16 +18,17 @@ impl ApiService {
     pub(crate) async fn audit(
         &self,
         caller: ApiCaller,
-        asked: v1::ListAuditRequest,
+        request: v1::ListAuditRequest,
     ) -> Result<v1::ListAuditResponse, Status> {
-        let size = page::size(asked.page_size, page::PAGE, page::PAGE_MAX);
-        if let Some(after) = asked.after {
+        let size = page::size(request.page_size, page::PAGE, page::PAGE_MAX);
+        if let Some(after) = request.after {
             return self.list_chained_records(&caller, after, size).await;
         }
-        let team = self.optional_team(&caller, &asked.team)?;
+        let team = self.optional_team(&caller, &request.team)?;
         let team = team.or_else(|| caller.principal.own_team().cloned());
         caller.may(AccessVerb::Manage, team.as_ref())?;
-        let page: PageRequest<Seq> = PageRequest::read(&("audit", &team), &asked.page_token, size)?;
+        let page: PageRequest<Seq> =
+            PageRequest::read(&("audit", &team), &request.page_token, size)?;
         // After this read, the member's history contains everything applied so far.
         let view = self.read_ledger(&caller).await?.view;
         // Earlier records are about a deleted team of the same name.
@@ -36,8 +37,8 @@ impl ApiService {
         let first = start.map_or(0, |start| start.first_audit);
         drop(view);
         let archive = self.archive.clone();
-        let listed = self.blocking("list-audit", move || {
-            let wanted = ArchiveQuery {
+        let listing = self.blocking("list-audit", move || {
+            let query = ArchiveQuery {
                 by: team.map_or(IndexSelector::All, |team| {
                     IndexSelector::Team(team.to_string())
                 }),
@@ -47,7 +48,7 @@ impl ApiService {
                 limit: page.size,
             };
             let found =
-                archive.list(&wanted, |found: &AuditSummary| found.record.number >= first)?;
+                archive.list(&query, |found: &AuditSummary| found.record.number >= first)?;
             let more = found.ids.len() >= page.size;
             let next = found
                 .stopped
@@ -64,7 +65,7 @@ impl ApiService {
                 public_key: String::new(),
             })
         });
-        listed.await?.map_err(|err: ArchiveError| err.into())
+        listing.await?.map_err(|err: ArchiveError| err.into())
     }
 
     /// Lists the records after a given one, in their hash-chained form.

@@ -230,13 +230,13 @@ impl ApiService {
         }
         let hash = hash(token);
         let view = self.farm.view();
-        if let Some(found) = view.token(&hash) {
-            return self.accept_token(&view, &hash, found);
+        if let Some(token_record) = view.token(&hash) {
+            return self.accept_token(&view, &hash, token_record);
         }
         // Another member may have just created the token.
         let view = self.farm.read().await?;
         match view.token(&hash) {
-            Some(found) => self.accept_token(&view, &hash, found),
+            Some(token_record) => self.accept_token(&view, &hash, token_record),
             None => unknown(),
         }
     }
@@ -283,9 +283,13 @@ impl ApiService {
             return Ok(());
         }
         let view = self.farm.view();
-        let known = view.token(&hash(token));
-        let known = known.ok_or_else(|| status::unauthenticated("this token was revoked"))?;
-        if self.validate_token(&view, known)?.covers(&caller.principal) {
+        let token_record = view.token(&hash(token));
+        let token_record =
+            token_record.ok_or_else(|| status::unauthenticated("this token was revoked"))?;
+        if self
+            .validate_token(&view, token_record)?
+            .covers(&caller.principal)
+        {
             return Ok(());
         }
         let message = "this token lost a role while the stream was open: repeat the call";
@@ -297,9 +301,9 @@ impl ApiService {
     /// # Errors
     /// As [`ApiService::identify`].
     pub async fn caller(&self, headers: &HeaderMap) -> Result<ApiCaller, Status> {
-        let shown = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok());
-        let bearer = shown.and_then(|shown| {
-            let (scheme, rest) = shown.split_once(' ')?;
+        let authorization = headers.get(AUTHORIZATION).and_then(|v| v.to_str().ok());
+        let bearer = authorization.and_then(|authorization| {
+            let (scheme, rest) = authorization.split_once(' ')?;
             scheme.eq_ignore_ascii_case("bearer").then(|| rest.trim())
         });
         let Some(token) = bearer else {
@@ -319,10 +323,10 @@ impl ApiService {
 
 /// Parses the staleness that the caller accepts, if specified.
 fn requested_consistency(headers: &HeaderMap) -> Result<ReadConsistency, Status> {
-    let Some(said) = headers.get(MAX_STALENESS) else {
+    let Some(header) = headers.get(MAX_STALENESS) else {
         return Ok(ReadConsistency::Linearizable);
     };
-    match said.to_str() {
+    match header.to_str() {
         Ok("any") => Ok(ReadConsistency::Any),
         Ok(text) => match text.parse() {
             Ok(ms) => Ok(ReadConsistency::Stale(Duration::from_millis(ms))),
@@ -334,11 +338,11 @@ fn requested_consistency(headers: &HeaderMap) -> Result<ReadConsistency, Status>
 
 /// The client's deadline: at most eight digits and a unit.
 pub(super) fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
-    let Some(said) = headers.get(GRPC_TIMEOUT) else {
+    let Some(header) = headers.get(GRPC_TIMEOUT) else {
         return Ok(None);
     };
     let wrong = || status::invalid(GRPC_TIMEOUT, "up to 8 digits and one of H M S m u n");
-    let text = said.to_str().map_err(|_| wrong())?;
+    let text = header.to_str().map_err(|_| wrong())?;
     let (digits, unit) = text
         .split_at_checked(text.len().saturating_sub(1))
         .ok_or_else(wrong)?;
@@ -384,12 +388,12 @@ pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
     let deadline = limit.map(|limit| clock.monotonic().saturating_add(limit));
     let open = OPEN.contains(&request.uri().path());
     let served = async {
-        let (mut seen, mut who) = (None, None);
+        let (mut served_state, mut who) = (None, None);
         if !open {
             match api.caller(request.headers()).await {
                 Ok(caller) => {
                     let caller = ApiCaller { deadline, ..caller };
-                    seen = Some(Arc::clone(&caller.seen));
+                    served_state = Some(Arc::clone(&caller.seen));
                     who = Some(caller.clone());
                     request.extensions_mut().insert(caller);
                 }
@@ -410,8 +414,10 @@ pub(super) async fn authenticate_and_serve<B, F: Future<Output = Response>>(
         if let Some(status) = status::too_long(response.headers()) {
             return answer(status);
         }
-        if let Some(seen) = seen.and_then(|seen| seen.get().copied()) {
-            seen.write_headers(response.headers_mut());
+        if let Some(served_state) =
+            served_state.and_then(|served_state| served_state.get().copied())
+        {
+            served_state.write_headers(response.headers_mut());
         }
         response
     };

@@ -51,12 +51,12 @@ impl ApiService {
     pub(super) fn stream_backup_file(
         &self,
         caller: &ApiCaller,
-        asked: v1::ReadBackupFileRequest,
+        request: v1::ReadBackupFileRequest,
     ) -> Result<ResponseStream<v1::BackupFilePart>, Status> {
         caller.may(AccessVerb::Manage, None)?;
         let mut areas = [BackupArea::Store, BackupArea::Git].into_iter();
         let area = areas
-            .find(|area| area.name() == asked.area)
+            .find(|area| area.name() == request.area)
             .ok_or_else(|| {
                 status::error(
                     Code::InvalidArgument,
@@ -65,13 +65,15 @@ impl ApiService {
                 )
             })?;
         self.backups
-            .admit_read(&caller.principal, area, &asked.name)?;
+            .admit_read(&caller.principal, area, &request.name)?;
         let backups = self.backups.clone();
         Ok(
             self.stream_to(caller, "read-backup-file", |sender| async move {
-                let mut offset = asked.offset;
-                while offset < asked.end {
-                    let data = backups.read(area, &asked.name, offset, asked.end).await?;
+                let mut offset = request.offset;
+                while offset < request.end {
+                    let data = backups
+                        .read(area, &request.name, offset, request.end)
+                        .await?;
                     if data.is_empty() {
                         break;
                     }
@@ -88,7 +90,7 @@ impl ApiService {
     pub(super) async fn repair_object(
         &self,
         caller: &ApiCaller,
-        asked: v1::RepairStoreObjectRequest,
+        request: v1::RepairStoreObjectRequest,
     ) -> Result<ResponseStream<v1::RepairStoreObjectResponse>, Status> {
         caller.may(AccessVerb::Manage, None)?;
         // Fail before the stream opens, so that the client tries another member.
@@ -96,7 +98,7 @@ impl ApiService {
         let (backups, who) = (self.backups.clone(), caller.principal.clone());
         Ok(
             self.stream_to(caller, "repair-object", |sender| async move {
-                let lacking = backups.put_back(&who, &asked.name, asked.data).await?;
+                let lacking = backups.put_back(&who, &request.name, request.data).await?;
                 let lacking = lacking.into_iter().map(StoreObject::name).collect();
                 // The client may have disconnected.
                 let _ = sender
@@ -110,13 +112,13 @@ impl ApiService {
     pub(super) async fn record_complete_backup(
         &self,
         caller: &ApiCaller,
-        asked: v1::RecordBackupRequest,
+        request: v1::RecordBackupRequest,
     ) -> Result<v1::RecordBackupResponse, Status> {
         caller.may(AccessVerb::Manage, None)?;
         let record = BackupRecord {
-            made_at_ms: asked.made_at_ms,
-            bytes: asked.bytes,
-            state_only: asked.state_only,
+            made_at_ms: request.made_at_ms,
+            bytes: request.bytes,
+            state_only: request.state_only,
             by: caller.principal.name.clone(),
         };
         self.backups.record(&caller.principal, record).await?;

@@ -21,10 +21,10 @@ impl ApiService {
     pub(crate) async fn board(
         &self,
         caller: &ApiCaller,
-        asked: &v1::GetBoardRequest,
+        request: &v1::GetBoardRequest,
         patience: Duration,
     ) -> Result<v1::Board, Status> {
-        let team = self.optional_team(caller, &asked.team)?;
+        let team = self.optional_team(caller, &request.team)?;
         if let Some(team) = &team {
             caller.may(AccessVerb::View, Some(team))?;
         }
@@ -68,11 +68,11 @@ impl BoardReader<'_> {
         let mut inputs = Vec::new();
         for fleet in &fleets {
             let name = &fleet.spec.name;
-            let listed = turns.iter().find(|(listed, _)| listed == name);
+            let turn_entry = turns.iter().find(|(turn_entry, _)| turn_entry == name);
             inputs.push(OrderInput {
                 fleet: name,
                 after: view.preceding_fleet(&fleet.spec).map(|one| &one.spec.name),
-                turn: listed.map(|(_, turn)| *turn),
+                turn: turn_entry.map(|(_, turn)| *turn),
             });
         }
         let mut cells = Vec::new();

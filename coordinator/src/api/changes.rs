@@ -62,8 +62,8 @@ impl Changes for ApiService {
         request: tonic::Request<v1::WatchRequest>,
     ) -> Result<Response<ResponseStream<v1::WatchResponse>>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let mut filter = asked.filter.unwrap_or_default();
+        let params = request.into_inner();
+        let mut filter = params.filter.unwrap_or_default();
         self.follow_rename(&caller, &mut filter.team);
         for (kind, name) in [
             (ScopedKind::Fleet, &mut filter.fleet),
@@ -82,7 +82,7 @@ impl Changes for ApiService {
         })?;
         // Linearizable, so that a position from any member is known here.
         let view = self.farm.read().await?;
-        let from = match asked.from_seq {
+        let from = match params.from_seq {
             0 => view.seq(),
             raw => Seq::from_u64(raw),
         };
@@ -149,7 +149,7 @@ impl ApiService {
         let clock = self.farm.clock().clone();
         let hash = auth::hash(caller.token.expose());
         // When a member watches another member, its token is not in the ledger.
-        let known = self.farm.view().token(&hash).is_some();
+        let is_token_valid = self.farm.view().token(&hash).is_some();
         let mut changes = self.farm.changes();
         let mut at = from;
         let mut said_at = clock.monotonic();
@@ -157,7 +157,7 @@ impl ApiService {
         loop {
             changes.mark_unchanged();
             let view = self.farm.view();
-            if known && view.token(&hash).is_none() {
+            if is_token_valid && view.token(&hash).is_none() {
                 let message = "this token was revoked while the watch was open";
                 return Err(status::unauthenticated(message));
             }
@@ -198,23 +198,23 @@ impl ApiService {
         filter: &ChangeFilter,
         caller: &ApiCaller,
     ) -> Result<ChangeBatch, Status> {
-        let mut looked = ChangeBatch {
+        let mut batch = ChangeBatch {
             at: after,
             changes: Vec::new(),
             more: false,
         };
         let (mut bytes, mut commands) = (0, 0);
         for change in view.feed().after(after) {
-            if change.seq != looked.at {
+            if change.seq != batch.at {
                 // The previous command is complete.
-                if looked.changes.len() >= MESSAGE_CHANGES
+                if batch.changes.len() >= MESSAGE_CHANGES
                     || bytes >= MESSAGE_BYTES
                     || commands >= LOOK_MAX
                 {
-                    looked.more = true;
-                    return Ok(looked);
+                    batch.more = true;
+                    return Ok(batch);
                 }
-                looked.at = change.seq;
+                batch.at = change.seq;
                 commands += 1;
             }
             if let Some(what) = self.visible_change(view, change, filter, caller)? {
@@ -223,12 +223,12 @@ impl ApiService {
                     what: Some(what),
                 };
                 bytes += change.encoded_len();
-                looked.changes.push(change);
+                batch.changes.push(change);
             }
         }
         // Also advance past commands that changed nothing relevant.
-        looked.at = view.seq().max(looked.at);
-        Ok(looked)
+        batch.at = view.seq().max(batch.at);
+        Ok(batch)
     }
 
     /// Converts a change for the caller, if it matches the filter.
@@ -258,12 +258,12 @@ impl ApiService {
                 };
                 let record = record.filter(|record| filter.matches_run(view, record, caller));
                 Ok(record.map(|record| {
-                    let mut told = convert::run(&record, None);
+                    let mut run_message = convert::run(&record, None);
                     // That status depends on its rollouts, which change without a change of the run.
                     if record.run.phase() == RunPhase::RollingOut {
-                        told.status = None;
+                        run_message.status = None;
                     }
-                    Said::Run(told)
+                    Said::Run(run_message)
                 }))
             }
             ChangedObject::Rollout(id) if filter.kind("rollout") => {
@@ -360,24 +360,24 @@ fn names_of(run: &oast_model::ledger::Run) -> [String; 3] {
 }
 
 impl ChangeFilter {
-    fn read(asked: v1::WatchFilter) -> Result<ChangeFilter, Status> {
-        let known = ["run", "rollout", "fleet"];
-        if let Some(wrong) = asked
+    fn read(watch_filter: v1::WatchFilter) -> Result<ChangeFilter, Status> {
+        let known_kinds = ["run", "rollout", "fleet"];
+        if let Some(wrong) = watch_filter
             .kinds
             .iter()
-            .find(|kind| !known.contains(&kind.as_str()))
+            .find(|kind| !known_kinds.contains(&kind.as_str()))
         {
-            let message = format!("`{wrong}` is not one of {}", known.join(", "));
+            let message = format!("`{wrong}` is not one of {}", known_kinds.join(", "));
             return Err(status::invalid("filter.kinds", message));
         }
         Ok(ChangeFilter {
-            team: optional_name("filter.team", &asked.team)?,
-            kinds: asked.kinds.into_iter().collect(),
-            pipeline: filter::text("filter.pipeline", &asked.pipeline)?,
-            repository: filter::text("filter.repository", &asked.repository)?,
-            branch: filter::text("filter.branch", &asked.branch)?,
-            fleet: optional_name("filter.fleet", &asked.fleet)?,
-            run: optional_name("filter.run", &asked.run)?,
+            team: optional_name("filter.team", &watch_filter.team)?,
+            kinds: watch_filter.kinds.into_iter().collect(),
+            pipeline: filter::text("filter.pipeline", &watch_filter.pipeline)?,
+            repository: filter::text("filter.repository", &watch_filter.repository)?,
+            branch: filter::text("filter.branch", &watch_filter.branch)?,
+            fleet: optional_name("filter.fleet", &watch_filter.fleet)?,
+            run: optional_name("filter.run", &watch_filter.run)?,
         })
     }
 
@@ -400,11 +400,11 @@ impl ChangeFilter {
     }
 
     fn matches_names(&self, of: &[String; 3]) -> bool {
-        let wanted = [&self.pipeline, &self.repository, &self.branch];
-        let pairs = wanted.into_iter().zip(of);
+        let filter_names = [&self.pipeline, &self.repository, &self.branch];
+        let pairs = filter_names.into_iter().zip(of);
         pairs
             .into_iter()
-            .all(|(wanted, is)| wanted.is_empty() || wanted == is)
+            .all(|(filter_names, is)| filter_names.is_empty() || filter_names == is)
     }
 
     fn matches_run(&self, view: &FarmView, record: &RunRecord, caller: &ApiCaller) -> bool {

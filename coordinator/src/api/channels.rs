@@ -19,19 +19,19 @@ impl ApiService {
     pub(super) async fn point_channel(
         &self,
         caller: &ApiCaller,
-        asked: v1::MoveChannelRequest,
+        request: v1::MoveChannelRequest,
     ) -> Result<v1::MoveChannelResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let image: ImageName = parse("image", &asked.image)?;
-        let channel: ChannelName = parse("channel", &asked.channel)?;
+        let id = request_id(&request.request_id)?;
+        let image: ImageName = parse("image", &request.image)?;
+        let channel: ChannelName = parse("channel", &request.channel)?;
         let view = self.farm.read().await?;
-        sharing::refuse_guest(&view, &asked.image, caller)?;
+        sharing::refuse_guest(&view, &request.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
         let command = Command::MoveChannel {
             image: image.clone(),
             channel: channel.clone(),
-            number: Some(asked.number).filter(|number| *number > 0),
-            pinned: asked.pinned,
+            number: Some(request.number).filter(|number| *number > 0),
+            pinned: request.pinned,
         };
         match self.write(caller, id, command).await?.answer {
             CommandReply::Moved { version, fleets } => Ok(v1::MoveChannelResponse {
@@ -57,19 +57,21 @@ impl ApiService {
     pub(super) async fn revoke_image(
         &self,
         caller: &ApiCaller,
-        asked: v1::RevokeVersionRequest,
+        request: v1::RevokeVersionRequest,
     ) -> Result<v1::RevokeVersionResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let reason = reason(asked.reason)?;
-        if !asked.restore && reason.trim().is_empty() {
+        let id = request_id(&request.request_id)?;
+        let reason = reason(request.reason)?;
+        if !request.restore && reason.trim().is_empty() {
             let why = "give a reason for the revocation";
             return Err(status::invalid("reason", why));
         }
         let view = self.farm.read().await?;
-        let version = images::find(&view, &asked.version, caller)?.version.clone();
+        let version = images::find(&view, &request.version, caller)?
+            .version
+            .clone();
         let command = Command::RevokeVersion {
             version: version.clone(),
-            reason: (!asked.restore).then_some(reason),
+            reason: (!request.restore).then_some(reason),
         };
         let versions = match self.write(caller, id, command).await?.answer {
             CommandReply::Revoked { versions, .. } => versions,
@@ -77,7 +79,7 @@ impl ApiService {
             _ => return Err(request_id_reused()),
         };
         let view = self.farm.read().await?;
-        let fleets = match asked.restore {
+        let fleets = match request.restore {
             true => Vec::new(),
             false => self.fleets_built_on(&view, &version, caller).0,
         };
@@ -101,10 +103,10 @@ impl ApiService {
     pub(super) async fn find_instances_on_leader(
         &self,
         caller: &ApiCaller,
-        asked: &v1::FindInstancesRequest,
+        request: &v1::FindInstancesRequest,
     ) -> Result<v1::FindInstancesResponse, Status> {
         let view = self.farm.read().await?;
-        let version = &sharing::find_readable(&view, &asked.version, caller)?.version;
+        let version = &sharing::find_readable(&view, &request.version, caller)?.version;
         let (fleets, unseen) = self.fleets_built_on(&view, version, caller);
         Ok(v1::FindInstancesResponse {
             fleets,
@@ -117,14 +119,14 @@ impl ApiService {
     pub(super) async fn delete_image(
         &self,
         caller: &ApiCaller,
-        asked: v1::DeleteVersionRequest,
+        request: v1::DeleteVersionRequest,
     ) -> Result<v1::DeleteVersionResponse, Status> {
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let view = self.farm.read().await?;
-        let version = match images::find(&view, &asked.version, caller) {
+        let version = match images::find(&view, &request.version, caller) {
             Ok(record) => record.version.clone(),
-            Err(missing) if !asked.keep_copies => return Err(missing),
-            Err(missing) => expiry::find_removal(&view, caller, &asked.version).ok_or(missing)?,
+            Err(missing) if !request.keep_copies => return Err(missing),
+            Err(missing) => expiry::find_removal(&view, caller, &request.version).ok_or(missing)?,
         };
         // Deployments made outside the farm appear in no record.
         let (running, _) =
@@ -138,14 +140,14 @@ impl ApiService {
             ));
         }
         let can_delete = view.has(Feature::VersionExpiry);
-        let copies = match can_delete && !asked.keep_copies {
+        let copies = match can_delete && !request.keep_copies {
             false => "kept",
             true if view.may_have_copies(&version) => "deleting",
             true => "none",
         };
         let refers = |fleet: &&FleetName| {
-            let seen = self.live_state.observation(fleet);
-            seen.is_some_and(|seen| seen.other_versions.contains(&version))
+            let observation = self.live_state.observation(fleet);
+            observation.is_some_and(|observation| observation.other_versions.contains(&version))
         };
         if copies == "deleting"
             && let Some(fleet) = view.fleets().keys().find(refers)
@@ -161,7 +163,7 @@ impl ApiService {
         }
         let command = Command::DeleteVersion {
             version,
-            keep_copies: can_delete && asked.keep_copies,
+            keep_copies: can_delete && request.keep_copies,
         };
         self.write(caller, id, command).await?;
         Ok(v1::DeleteVersionResponse {
@@ -173,13 +175,13 @@ impl ApiService {
     pub(super) async fn remove_channel(
         &self,
         caller: &ApiCaller,
-        asked: v1::DeleteChannelRequest,
+        request: v1::DeleteChannelRequest,
     ) -> Result<v1::DeleteChannelResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let image: ImageName = parse("image", &asked.image)?;
-        let channel: ChannelName = parse("channel", &asked.channel)?;
+        let id = request_id(&request.request_id)?;
+        let image: ImageName = parse("image", &request.image)?;
+        let channel: ChannelName = parse("channel", &request.channel)?;
         let view = self.farm.read().await?;
-        sharing::refuse_guest(&view, &asked.image, caller)?;
+        sharing::refuse_guest(&view, &request.image, caller)?;
         let image = caller.key_of(&view, ScopedKind::Image, None, &image)?;
         // The ledger checks this too, but only once the cluster version allows the command.
         if let Some(team) = view.owner_of(ScopedKind::Image, image.as_str()) {
@@ -225,12 +227,14 @@ impl ApiService {
             }
             let good = fleet.good.as_ref();
             let is_stable = good.is_some_and(|good| versions.contains(good));
-            let seen = self.live_state.observation(name);
-            let seen = seen.filter(|seen| seen.error.is_none());
-            if seen.is_none() && fleet.total() > 0 && (is_visible || is_stable) {
+            let observation = self.live_state.observation(name);
+            let observation = observation.filter(|observation| observation.error.is_none());
+            if observation.is_none() && fleet.total() > 0 && (is_visible || is_stable) {
                 unseen.push(caller.name_of_fleet(fleet));
             }
-            let instances = seen.map(|seen| seen.instances).unwrap_or_default();
+            let instances = observation
+                .map(|observation| observation.instances)
+                .unwrap_or_default();
             let runs = instances.iter().filter(|instance| {
                 let version = instance.version.as_ref();
                 version.is_some_and(|version| versions.contains(version))
@@ -264,8 +268,8 @@ fn rollback_target<'v>(
 ) -> Option<&'v VersionRef> {
     let well = fleet.well.iter().filter(|well| !well.passed);
     let well = well.map(|well| &well.version);
-    let mut known = fleet.good.iter().chain(well).chain(&fleet.previous_good);
-    known.find(|version| {
+    let mut candidates = fleet.good.iter().chain(well).chain(&fleet.previous_good);
+    candidates.find(|version| {
         let record = view.versions().get(version);
         let usable = record.is_some_and(|record| record.revoked.is_none());
         usable && !versions.contains(version) && !fleet.barred.contains(version)

@@ -18,26 +18,26 @@ impl ApiService {
     pub(super) async fn signed_checksum(
         &self,
         caller: &ApiCaller,
-        asked: v1::SignChecksumRequest,
+        request: v1::SignChecksumRequest,
     ) -> Result<ResponseStream<v1::SignedChecksum>, Status> {
         let view = self.farm.read().await?;
-        let found = find_readable(&view, &asked.version, caller)?;
-        let name = ChecksumName::new(&asked.file_name);
+        let image_version = find_readable(&view, &request.version, caller)?;
+        let name = ChecksumName::new(&request.file_name);
         let name = name.map_err(|why| status::invalid("file_name", why.to_string()))?;
-        let is_vhd = match asked.format.as_str() {
+        let is_vhd = match request.format.as_str() {
             "raw" => false,
             "vhd" => true,
             _ => return Err(status::invalid("format", "one of raw, vhd")),
         };
-        let version = caller.name_of_version(found);
-        if found.image.azure.is_some() {
+        let version = caller.name_of_version(image_version);
+        if image_version.image.azure.is_some() {
             let message = format!("{version} was baked on Azure, so its disk is stored there");
             return Err(status::invalid("version", message));
         }
-        let note = found.revoked.as_ref().map_or("", |_| " (revoked)");
+        let note = image_version.revoked.as_ref().map_or("", |_| " (revoked)");
         let farm = &view.farm().name;
-        let subject = format!("{version} of oast://{farm} as {}{note}", asked.format);
-        let (api, image) = (self.clone(), found.image.clone());
+        let subject = format!("{version} of oast://{farm} as {}{note}", request.format);
+        let (api, image) = (self.clone(), image_version.image.clone());
         let work = move |sender: super::ResponseSender<v1::SignedChecksum>| async move {
             let (secrets, store) = (api.secrets.clone(), api.artifacts.clone());
             let waiting = sender.clone();

@@ -23,19 +23,19 @@ impl ApiService {
     pub(super) async fn start_command(
         &self,
         caller: &ApiCaller,
-        asked: v1::RunCommandRequest,
+        request: v1::RunCommandRequest,
     ) -> Result<v1::CommandExecution, Status> {
-        let id = request_id(&asked.request_id)?;
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let id = request_id(&request.request_id)?;
+        let name: FleetName = parse("fleet", &request.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let name = fleet.spec.name.clone();
-        let command = match (asked.command.is_empty(), asked.argv.as_slice()) {
-            (false, []) => InstanceCommand::Named(asked.command),
+        let command = match (request.command.is_empty(), request.argv.as_slice()) {
+            (false, []) => InstanceCommand::Named(request.command),
             (true, [word]) if has_command(&view, fleet, word) => {
                 InstanceCommand::Named(word.clone())
             }
-            (true, [_, ..]) => InstanceCommand::Argv(asked.argv),
+            (true, [_, ..]) => InstanceCommand::Argv(request.argv),
             _ => {
                 return Err(status::invalid(
                     "command",
@@ -47,19 +47,19 @@ impl ApiService {
         let missing = missing.and_then(|(good, command)| view.command_of(good, command).err());
         let start = CommandStart::Manual {
             command,
-            timeout: (asked.timeout_ms > 0).then(|| TimeSpan::from_millis(asked.timeout_ms)),
-            reason: reason(asked.reason)?,
+            timeout: (request.timeout_ms > 0).then(|| TimeSpan::from_millis(request.timeout_ms)),
+            reason: reason(request.reason)?,
         };
         let fleet = name.clone();
-        let written = self.write(caller, id, Command::StartCommand { fleet, start });
+        let write_result = self.write(caller, id, Command::StartCommand { fleet, start });
         // The ledger decides first, so that a missing role is reported as such.
-        let written = written.await.map_err(|refusal| match missing {
+        let write_result = write_result.await.map_err(|refusal| match missing {
             Some(problem) if refusal.message() == problem => {
                 status::error(Code::NotFound, "NOT_FOUND", problem)
             }
             _ => refusal,
         });
-        let CommandReply::Task(task) = written?.answer else {
+        let CommandReply::Task(task) = write_result?.answer else {
             return Err(request_id_reused());
         };
         self.read_execution(caller, &name, ExecutionId(task.seq))
@@ -70,17 +70,17 @@ impl ApiService {
     pub(super) async fn stop_command(
         &self,
         caller: &ApiCaller,
-        asked: v1::CancelCommandRequest,
+        request: v1::CancelCommandRequest,
     ) -> Result<v1::CommandExecution, Status> {
-        let id = request_id(&asked.request_id)?;
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let id = request_id(&request.request_id)?;
+        let name: FleetName = parse("fleet", &request.fleet)?;
         let view = self.farm.read().await?;
         let name = find_fleet(&view, &name, caller)?.spec.name.clone();
-        let execution = parse("execution", &asked.execution)?;
+        let execution = parse("execution", &request.execution)?;
         let command = Command::CancelCommand {
             fleet: name.clone(),
             execution,
-            reason: reason(asked.reason)?,
+            reason: reason(request.reason)?,
         };
         self.write(caller, id, command).await?;
         self.read_execution(caller, &name, execution).await
@@ -94,18 +94,19 @@ impl ApiService {
     ) -> Result<v1::CommandExecution, Status> {
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, fleet, caller)?;
-        let found = fleet.commands.get(id);
-        let found = found.ok_or_else(|| status::not_found("execution", id))?;
-        Ok(execution(&view, fleet, found))
+        let execution_record = fleet.commands.get(id);
+        let execution_record =
+            execution_record.ok_or_else(|| status::not_found("execution", id))?;
+        Ok(execution(&view, fleet, execution_record))
     }
 
     /// A fleet's jobs, and the executions that it remembers.
     pub(super) async fn commands_of(
         &self,
         caller: &ApiCaller,
-        asked: &v1::ListCommandsRequest,
+        request: &v1::ListCommandsRequest,
     ) -> Result<v1::ListCommandsResponse, Status> {
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &request.fleet)?;
         let view = self.read_ledger(caller).await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let executions = fleet.commands.executions.iter().rev();
@@ -119,16 +120,19 @@ impl ApiService {
     pub(super) async fn tail_command(
         &self,
         caller: &ApiCaller,
-        asked: v1::TailCommandLogRequest,
+        request: v1::TailCommandLogRequest,
     ) -> Result<ResponseStream<v1::LogLines>, Status> {
-        let source = match asked.of.parse::<RolloutId>() {
+        let source = match request.of.parse::<RolloutId>() {
             Ok(id) => {
                 self.rollout_record(id, caller).await?;
                 LogSource::Hooks(id)
             }
-            Err(_) => self.execution_log(caller, parse("of", &asked.of)?).await?,
+            Err(_) => {
+                self.execution_log(caller, parse("of", &request.of)?)
+                    .await?
+            }
         };
-        self.tail(caller, source, &asked.after, asked.follow)
+        self.tail(caller, source, &request.after, request.follow)
     }
 
     async fn execution_log(
@@ -138,9 +142,11 @@ impl ApiService {
     ) -> Result<LogSource, Status> {
         let view = self.farm.read().await?;
         let mut fleets = view.fleets().iter().map(|(_, fleet)| fleet);
-        let found = fleets.find_map(|fleet| Some((fleet, fleet.commands.get(id)?)));
-        let found = found.filter(|(fleet, _)| caller.finds("execution", id, &fleet.spec.team));
-        let (fleet, execution) = found.ok_or_else(|| status::not_found("execution", id))?;
+        let fleet_execution = fleets.find_map(|fleet| Some((fleet, fleet.commands.get(id)?)));
+        let fleet_execution =
+            fleet_execution.filter(|(fleet, _)| caller.finds("execution", id, &fleet.spec.team));
+        let (fleet, execution) =
+            fleet_execution.ok_or_else(|| status::not_found("execution", id))?;
         if execution.command.name().is_none() {
             // An administrator's own program may print anything that the release can reach.
             caller.may(AccessVerb::Manage, Some(&fleet.spec.team))?;

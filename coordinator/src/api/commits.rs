@@ -62,8 +62,8 @@ impl BuildFacts {
             fleets.map(|one| (one.fleet.clone(), one.turn)).collect();
         // Below cluster version 4, only the pipeline has the order.
         if turns.is_empty() {
-            let wanted = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
-            turns.extend(wanted.map(|one| one.fleet.clone()).zip(1..));
+            let rollout_targets = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
+            turns.extend(rollout_targets.map(|one| one.fleet.clone()).zip(1..));
         }
         BuildFacts {
             id: run.id,

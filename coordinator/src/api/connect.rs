@@ -33,14 +33,14 @@ impl ApiService {
     pub(super) async fn connect_to_host(
         &self,
         caller: &ApiCaller,
-        asked: v1::ConnectRepositoryRequest,
+        request: v1::ConnectRepositoryRequest,
     ) -> Result<v1::ConnectRepositoryResponse, Status> {
         let view = self.farm.read().await?;
-        let name = caller.qualify(&view, ScopedKind::Repository, &asked.name);
+        let name = caller.qualify(&view, ScopedKind::Repository, &request.name);
         let key = view.key_in_url(ScopedKind::Repository, &name);
         let record = view.repositories().get(key.as_str());
         let record = record.filter(|record| caller.finds("repository", &key, &record.spec.team));
-        let record = record.ok_or_else(|| status::not_found("repository", &asked.name))?;
+        let record = record.ok_or_else(|| status::not_found("repository", &request.name))?;
         let (repository, may_scan) = (record.spec.clone(), poll::may_scan_all(record));
         drop(view);
         caller.aim_at("repository", &repository.name, &repository.team);
@@ -50,8 +50,8 @@ impl ApiService {
         supported.map_err(WriteError::TooNew)?;
         let client = self.secrets.host_client(&repository).map_err(not_ready)?;
         let address = repository.git_host().expect("it has a client");
-        let base = match asked.farm_url.as_str() {
-            "" => self.public_url.as_deref().unwrap_or(&asked.client_url),
+        let base = match request.farm_url.as_str() {
+            "" => self.public_url.as_deref().unwrap_or(&request.client_url),
             given => given,
         };
         let target = WebhookTarget {
@@ -127,12 +127,12 @@ impl ApiService {
         repository: &RepositorySpec,
     ) -> Result<Secret<String>, Status> {
         let team = &repository.team;
-        let Some(named) = &repository.webhook_secret else {
+        let Some(secret_name) = &repository.webhook_secret else {
             let why = "the repository has no `webhookSecret`";
             return Err(not_ready(GitHostError::permanent(why)));
         };
-        let stored = self.secrets.get(team, &named.secret)?;
-        let stored = stored.map(|_| self.secrets.host_secret(team, &named.secret));
+        let stored = self.secrets.get(team, &secret_name.secret)?;
+        let stored = stored.map(|_| self.secrets.host_secret(team, &secret_name.secret));
         let stored = stored.transpose().map_err(not_ready)?;
         let value = match (repository.github_app(), &stored) {
             (Some(app), _) => {
@@ -145,7 +145,7 @@ impl ApiService {
         if !stored.is_some_and(|stored| stored.matches(value.expose().as_bytes())) {
             let update = SecretUpdate {
                 team: team.clone(),
-                name: named.secret.clone(),
+                name: secret_name.secret.clone(),
                 value: Secret::new(value.expose().clone().into_bytes()),
                 branches: Some(vec![NO_STEP_BRANCH.to_owned()]),
                 pipelines: None,
@@ -153,10 +153,10 @@ impl ApiService {
                 origin: None,
             };
             let (command, prepared) = self.secrets.prepare(update).await?;
-            let written = self.write(caller, None, command).await?;
-            self.secrets.finish(prepared, &written.answer).await?;
+            let write_result = self.write(caller, None, command).await?;
+            self.secrets.finish(prepared, &write_result.answer).await?;
             // The host's first delivery may arrive here at once.
-            self.farm.wait_for_applied(written.seq).await?;
+            self.farm.wait_for_applied(write_result.seq).await?;
         }
         Ok(value)
     }

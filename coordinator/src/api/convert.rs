@@ -183,13 +183,13 @@ fn describe_steps(bake: &BakeSpec, steps: &mut [v1::Step]) {
 }
 
 fn attempt(attempt: &AttemptRecord) -> v1::Attempt {
-    let ended = attempt.ended.as_ref();
+    let attempt_end = attempt.ended.as_ref();
     v1::Attempt {
         token: attempt.token.as_u64(),
         worker: attempt.worker.to_string(),
         granted_at_ms: attempt.granted_at.as_millis(),
-        ended_at_ms: ended.map_or(0, |(at, _)| at.as_millis()),
-        ended: optional(ended.map(|(_, how)| how)),
+        ended_at_ms: attempt_end.map_or(0, |(at, _)| at.as_millis()),
+        ended: optional(attempt_end.map(|(_, how)| how)),
     }
 }
 
@@ -205,7 +205,7 @@ pub(super) fn step_phase(phase: &StepPhase, task: &Task) -> &'static str {
 }
 
 fn step(step: &StepRecord, task: &Task) -> v1::Step {
-    let told = v1::Step {
+    let step_message = v1::Step {
         title: step.title.clone(),
         phase: step_phase(&step.phase, task).to_owned(),
         stage: step.stage.clone().unwrap_or_default(),
@@ -213,19 +213,19 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
     };
     let since_ms = step.started_at.map_or(0, |at| at.as_millis());
     match &step.phase {
-        StepPhase::Pending => told,
-        StepPhase::Stopped { .. } if !task.ended() => told,
+        StepPhase::Pending => step_message,
+        StepPhase::Stopped { .. } if !task.ended() => step_message,
         StepPhase::Stopped { token, took_ms } => v1::Step {
             took_ms: *took_ms,
             since_ms,
             token: token.as_u64(),
             reason: reword(&optional(task.reason.as_ref())),
-            ..told
+            ..step_message
         },
         StepPhase::Running { token, since } => v1::Step {
             since_ms: since.as_millis(),
             token: token.as_u64(),
-            ..told
+            ..step_message
         },
         StepPhase::Done {
             token,
@@ -238,7 +238,7 @@ fn step(step: &StepRecord, task: &Task) -> v1::Step {
             since_ms,
             token: token.as_u64(),
             layer: layer.key.to_string(),
-            ..told
+            ..step_message
         },
     }
 }
@@ -285,13 +285,13 @@ pub(super) fn version(version: &ImageVersion, image: Option<&ImageRecord>) -> v1
         commit: version.commit.clone().unwrap_or_default(),
         source: match version.published.as_ref().map(|one| &one.source) {
             Some(VersionSource::Branch(source)) => {
-                let named = match &version.tag {
+                let ref_label = match &version.tag {
                     Some(tag) => format!("tag {tag}"),
                     None => format!("branch {}", source.branch),
                 };
                 match &source.repository {
-                    Some(name) => format!("{named} of repository {name}"),
-                    None => named,
+                    Some(name) => format!("{ref_label} of repository {name}"),
+                    None => ref_label,
                 }
             }
             Some(VersionSource::Upload) => "upload".to_owned(),
@@ -334,11 +334,11 @@ pub(super) fn unobserved_fleet(ledger: &Ledger, record: &FleetRecord) -> v1::Fle
 pub(super) fn fleet(
     ledger: &Ledger,
     fleet: &FleetRecord,
-    seen: Option<&ObservedFleet>,
+    observation: Option<&ObservedFleet>,
     note: Option<String>,
     status: FleetStatus,
 ) -> v1::Fleet {
-    let seen = seen.filter(|seen| seen.error.is_none());
+    let observation = observation.filter(|observation| observation.error.is_none());
     let failed = fleet.last.as_ref();
     let previous = ledger.rollback_target(fleet);
     let blocked = ledger.blocks_in_effect(fleet);
@@ -373,8 +373,10 @@ pub(super) fn fleet(
         last_phase: failed
             .map(|(_, phase)| rollout_phase(*phase).to_owned())
             .unwrap_or_default(),
-        observed: seen.is_some(),
-        instances: seen.map(|seen| instances(fleet, seen)).unwrap_or_default(),
+        observed: observation.is_some(),
+        instances: observation
+            .map(|observation| instances(fleet, observation))
+            .unwrap_or_default(),
         note: note.unwrap_or_default(),
         frozen: fleet.frozen.as_ref().map(signed),
         drift: fleet.spec.drift.as_str().to_owned(),
@@ -429,24 +431,24 @@ pub(super) fn signed(signed: &OperatorStamp) -> v1::Signed {
 }
 
 /// Lists the desired instances, whether or not they exist, followed by any surplus ones.
-fn instances(fleet: &FleetRecord, seen: &ObservedFleet) -> Vec<v1::Instance> {
-    let wanted: BTreeSet<_> = instance_names(&fleet.spec).collect();
-    let known = seen.instances.iter().map(|view| (&view.name, view));
-    let known: BTreeMap<_, _> = known.collect();
+fn instances(fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<v1::Instance> {
+    let desired_names: BTreeSet<_> = instance_names(&fleet.spec).collect();
+    let instance_views = observation.instances.iter().map(|view| (&view.name, view));
+    let instance_views: BTreeMap<_, _> = instance_views.collect();
     let missing = |name: &oast_model::names::InstanceName| v1::Instance {
         name: name.to_string(),
         state: "missing".to_owned(),
         condition: InstanceCondition::Missing.as_str().to_owned(),
         ..v1::Instance::default()
     };
-    let due = instance_names(&fleet.spec).map(|name| match known.get(&name) {
+    let due = instance_names(&fleet.spec).map(|name| match instance_views.get(&name) {
         Some(view) => instance(fleet, view),
         None => missing(&name),
     });
-    let extra = seen
+    let extra = observation
         .instances
         .iter()
-        .filter(|view| !wanted.contains(&view.name))
+        .filter(|view| !desired_names.contains(&view.name))
         .map(|view| instance(fleet, view));
     due.chain(extra).collect()
 }
@@ -513,7 +515,7 @@ fn recorded_wait(rollout: &Rollout) -> Option<RolloutWait> {
 /// Converts a rollout using only its own record, so the wait reason may be incomplete.
 pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
     let rollout = &record.rollout;
-    let held = rollout.paused_by().filter(|_| rollout.ended_at.is_none());
+    let pause = rollout.paused_by().filter(|_| rollout.ended_at.is_none());
     let phase = status::shown_phase(rollout);
     let wait = recorded_wait(rollout);
     let soak = rollout.strategy.soak;
@@ -550,7 +552,7 @@ pub(super) fn rollout(record: &RolloutRecord) -> v1::Rollout {
                 signed: Some(signed(&said.signed)),
             })
             .collect(),
-        held: held.map(signed),
+        held: pause.map(signed),
         approvals: count(rollout.approvals().len()),
         approvals_needed: count(rollout.required_approvals()),
         gates: rollout

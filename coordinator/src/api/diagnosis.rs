@@ -70,8 +70,10 @@ impl ApiService {
     /// The leader's observation of a fleet that has the guest daemon, or will have it soon.
     fn diagnosable(&self, view: &Ledger, fleet: &FleetRecord) -> Result<ObservedFleet, Status> {
         let name = &fleet.spec.name;
-        let seen = self.live_state.observation(name);
-        let running = seen.iter().flat_map(|seen| &seen.instances);
+        let observation = self.live_state.observation(name);
+        let running = observation
+            .iter()
+            .flat_map(|observation| &observation.instances);
         let mut versions = running
             .filter_map(|instance| instance.version.as_ref())
             .chain(fleet.good.as_ref())
@@ -79,11 +81,11 @@ impl ApiService {
         if !versions.any(|version| view.has_daemon(version)) {
             return Err(no_daemon(view, fleet));
         }
-        let why = match seen {
+        let why = match observation {
             Some(ObservedFleet {
                 error: Some(error), ..
             }) => error,
-            Some(seen) => return Ok(seen),
+            Some(observation) => return Ok(observation),
             None => "no worker with access to its provider is connected".to_owned(),
         };
         let message = format!("the instances of fleet `{name}` are not observed: {why}");
@@ -119,10 +121,10 @@ fn is_windows(view: &Ledger, version: &VersionRef) -> bool {
 /// The instance that a request names, if it has the guest daemon.
 fn named_instance<'s>(
     view: &Ledger,
-    seen: &'s ObservedFleet,
+    observation: &'s ObservedFleet,
     name: &str,
 ) -> Result<&'s InstanceView, Status> {
-    let all = || seen.instances.iter();
+    let all = || observation.instances.iter();
     let Some(instance) = all().find(|instance| instance.name.as_str() == name) else {
         let names = all().map(|instance| instance.name.as_str());
         return Err(status::not_found_near("instance", name, names));

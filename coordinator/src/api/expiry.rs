@@ -20,14 +20,14 @@ impl ApiService {
     pub(super) async fn expiry_on_leader(
         &self,
         caller: &ApiCaller,
-        asked: &v1::GetExpiryRequest,
+        request: &v1::GetExpiryRequest,
     ) -> Result<v1::Expiry, Status> {
-        let name = optional_name::<ImageName>("image", &asked.image)?;
-        if name.is_none() && asked.keep > 0 {
+        let name = optional_name::<ImageName>("image", &request.image)?;
+        if name.is_none() && request.keep > 0 {
             return Err(status::invalid("keep", "name the image to preview"));
         }
         let view = self.farm.read().await?;
-        sharing::refuse_guest(&view, &asked.image, caller)?;
+        sharing::refuse_guest(&view, &request.image, caller)?;
         let removals = visible_removals(&view, caller, name.as_ref());
         let removals = removals.take(LISTED_MAX);
         let mut expiry = v1::Expiry {
@@ -40,7 +40,7 @@ impl ApiService {
         let key = caller.key_of(&view, ScopedKind::Image, None, &name);
         let image = key.as_ref().ok().and_then(|key| view.images().get(key));
         match image.filter(|image| caller.finds("image", &name, &image.team)) {
-            Some(image) => self.explain_versions(&view, image, asked.keep, &mut expiry),
+            Some(image) => self.explain_versions(&view, image, request.keep, &mut expiry),
             // The copies outlast the image's last version.
             None if !expiry.removals.is_empty() => {}
             None => {
@@ -66,9 +66,9 @@ impl ApiService {
             }
         }
         let preview = (preview > 0).then_some((&image.name, preview));
-        let kept = view.kept_versions(&image.team, &running, preview);
+        let keep_reasons = view.kept_versions(&image.team, &running, preview);
         let versions = view.versions_of(image).take(LISTED_MAX).map(|record| {
-            let reason = kept.get(&record.version);
+            let reason = keep_reasons.get(&record.version);
             v1::VersionExpiry {
                 version: record.version.to_string(),
                 published_at_ms: record.published_at.as_millis(),
@@ -128,16 +128,16 @@ fn visible_removals<'l>(
 
 /// The deleted version of this name whose copies are still being deleted.
 pub(super) fn find_removal(view: &Ledger, caller: &ApiCaller, text: &str) -> Option<VersionRef> {
-    let named: VersionRef = text.parse().ok()?;
-    let found = visible_removals(view, caller, Some(&named.image));
-    let mut found: Vec<VersionRef> = found
+    let version_ref: VersionRef = text.parse().ok()?;
+    let matches = visible_removals(view, caller, Some(&version_ref.image));
+    let mut matches: Vec<VersionRef> = matches
         .map(|one| one.removal.version.clone())
-        .filter(|version| version.number == named.number)
+        .filter(|version| version.number == version_ref.number)
         .collect();
-    if found.contains(&named) {
-        return Some(named);
+    if matches.contains(&version_ref) {
+        return Some(version_ref);
     }
-    found
+    matches
         .pop()
-        .filter(|last| found.iter().all(|one| one == last))
+        .filter(|last| matches.iter().all(|one| one == last))
 }

@@ -112,14 +112,16 @@ fn change(seq: Seq, what: What) -> v1::Change {
 
 /// The changes after `position`. The ends of runs and rollouts come from the history instead.
 pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
-    let mut found = OpenActivity::default();
+    let mut activity = OpenActivity::default();
     let complete = view.feed().states_floor();
     if position < complete {
         let is_missed = |changed: Seq| position < changed && changed <= complete;
         for (id, run) in view.runs().iter().filter(|(_, it)| is_missed(it.changed)) {
             let record = view.run_record(*id);
             let what = record.map(|record| What::Run(convert::run(&record, None)));
-            found.changes.extend(what.map(|it| change(run.changed, it)));
+            activity
+                .changes
+                .extend(what.map(|it| change(run.changed, it)));
         }
         for (id, rollout) in view.rollouts().iter() {
             if let Some(record) = view
@@ -127,18 +129,18 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
                 .filter(|_| is_missed(rollout.changed))
             {
                 let what = What::Rollout(convert::rollout(&record));
-                found.changes.push(change(rollout.changed, what));
+                activity.changes.push(change(rollout.changed, what));
             }
         }
         for (_, fleet) in view.fleets().iter().filter(|(_, it)| is_missed(it.changed)) {
             let what = What::Fleet(convert::unobserved_fleet(view, fleet));
-            found.changes.push(change(fleet.changed, what));
+            activity.changes.push(change(fleet.changed, what));
         }
         // An idle farm that was restarted has missed nothing.
         let mut stripped = view.feed().after(position);
         // A later change hides whether older work has also changed in between.
         let may_have_changed = |began: Seq, changed: Seq| began <= complete && changed > position;
-        let has_gap = !found.changes.is_empty()
+        let has_gap = !activity.changes.is_empty()
             || view.farm().history_seq > position
             || stripped.next().is_some_and(|first| first.seq <= complete)
             || view
@@ -149,7 +151,7 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
                 .rollouts()
                 .iter()
                 .any(|(id, it)| may_have_changed(id.0, it.changed));
-        found.gap_until = has_gap.then_some(complete);
+        activity.gap_until = has_gap.then_some(complete);
     }
     for one in view.feed().after(position) {
         let what = match (&one.state, &one.what) {
@@ -173,18 +175,18 @@ pub(crate) fn open_activity(view: &FarmView, position: Seq) -> OpenActivity {
                 What::DeletedFleet(name.to_string())
             }
             (_, ChangedObject::Run(id)) if !view.runs().contains(id) => {
-                found.ended.push(id.to_string());
+                activity.ended.push(id.to_string());
                 continue;
             }
             (_, ChangedObject::Rollout(id)) if !view.rollouts().contains(id) => {
-                found.ended.push(id.to_string());
+                activity.ended.push(id.to_string());
                 continue;
             }
             _ => continue,
         };
-        found.changes.push(change(one.seq, what));
+        activity.changes.push(change(one.seq, what));
     }
-    found
+    activity
 }
 
 impl ApiService {
@@ -243,11 +245,11 @@ impl ApiService {
         }
         let exports = self.read_ledger(caller).await?.farm().exports.clone();
         let last = self.farm.handle().view().history.last;
-        let mut listed = Vec::new();
+        let mut export_list = Vec::new();
         for (target, export) in exports {
             let delay = self.export_delay(export).await?;
             let losses = export.losses().into_iter();
-            listed.push(v1::Export {
+            export_list.push(v1::Export {
                 destination: target.to_string(),
                 started_at_ms: export.started_at.as_millis(),
                 backlog: last.saturating_sub(export.progress.history),
@@ -255,18 +257,18 @@ impl ApiService {
                 losses: losses.map(|(why, count)| (why.to_owned(), count)).collect(),
             });
         }
-        Ok(listed)
+        Ok(export_list)
     }
 
     pub(super) async fn drop_export(
         &self,
         caller: &ApiCaller,
-        asked: v1::ForgetExportRequest,
+        request: v1::ForgetExportRequest,
     ) -> Result<(), Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let mut targets = ExportTarget::ALL.into_iter();
-        let Some(target) = targets.find(|target| target.as_str() == asked.destination) else {
+        let Some(target) = targets.find(|target| target.as_str() == request.destination) else {
             let message = "the destination must be `log-analytics` or `traces`";
             return Err(status::invalid("destination", message));
         };

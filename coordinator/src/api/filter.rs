@@ -64,32 +64,33 @@ pub(super) struct RunFilter {
 }
 
 impl RunFilter {
-    pub(super) fn read(asked: &v1::ListRunsRequest) -> Result<RunFilter, Status> {
-        let hex = asked.commit.bytes().all(|b| b.is_ascii_hexdigit());
-        let short = !asked.commit.is_empty() && asked.commit.len() < COMMIT_MIN;
+    pub(super) fn read(request: &v1::ListRunsRequest) -> Result<RunFilter, Status> {
+        let hex = request.commit.bytes().all(|b| b.is_ascii_hexdigit());
+        let short = !request.commit.is_empty() && request.commit.len() < COMMIT_MIN;
         if !hex || short {
             let message = format!("at least {COMMIT_MIN} hex digits");
             return Err(status::invalid("commit", message));
         }
-        let known = RUN_PHASES.map(convert::run_phase);
+        let known_phases = RUN_PHASES.map(convert::run_phase);
         Ok(RunFilter {
-            team: optional_name("team", &asked.team)?,
-            open: asked.open,
-            pipeline: text("pipeline", &asked.pipeline)?,
-            repository: text("repository", &asked.repository)?,
-            branch: text("branch", &asked.branch)?,
-            commit: text("commit", &asked.commit.to_ascii_lowercase())?,
-            phases: phases(&asked.phases, &known)?,
-            since: time(asked.since_ms),
-            until: time(asked.until_ms),
+            team: optional_name("team", &request.team)?,
+            open: request.open,
+            pipeline: text("pipeline", &request.pipeline)?,
+            repository: text("repository", &request.repository)?,
+            branch: text("branch", &request.branch)?,
+            commit: text("commit", &request.commit.to_ascii_lowercase())?,
+            phases: phases(&request.phases, &known_phases)?,
+            since: time(request.since_ms),
+            until: time(request.until_ms),
         })
     }
 
     /// Whether the filter can match a finished run.
     pub(super) fn may_have_ended(&self) -> bool {
-        let ended = |phase: &RunPhase| matches!(phase, RunPhase::Ended(_));
-        let wanted = |phase: &RunPhase| self.phases.contains(convert::run_phase(*phase));
-        !self.open && (self.phases.is_empty() || RUN_PHASES.iter().filter(|p| ended(p)).any(wanted))
+        let is_ended = |phase: &RunPhase| matches!(phase, RunPhase::Ended(_));
+        let is_match = |phase: &RunPhase| self.phases.contains(convert::run_phase(*phase));
+        !self.open
+            && (self.phases.is_empty() || RUN_PHASES.iter().filter(|p| is_ended(p)).any(is_match))
     }
 
     /// The most selective index for this filter.
@@ -145,7 +146,7 @@ impl RunFilter {
     }
 
     fn wants(&self, run: &FilterFacts<'_>) -> bool {
-        let same = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
+        let same = |filter_text: &str, is: &str| filter_text.is_empty() || filter_text == is;
         self.team.as_ref().is_none_or(|team| team == run.team)
             && same(&self.pipeline, run.pipeline)
             && same(&self.repository, run.repository)
@@ -178,21 +179,21 @@ pub(super) struct RolloutFilter {
 }
 
 impl RolloutFilter {
-    pub(super) fn read(asked: &v1::ListRolloutsRequest) -> Result<RolloutFilter, Status> {
-        let known = ROLLOUT_PHASES.map(convert::rollout_phase);
+    pub(super) fn read(request: &v1::ListRolloutsRequest) -> Result<RolloutFilter, Status> {
+        let known_phases = ROLLOUT_PHASES.map(convert::rollout_phase);
         Ok(RolloutFilter {
-            team: optional_name("team", &asked.team)?,
-            fleet: optional_name("fleet", &asked.fleet)?,
-            phases: phases(&asked.phases, &known)?,
-            since: time(asked.since_ms),
-            until: time(asked.until_ms),
+            team: optional_name("team", &request.team)?,
+            fleet: optional_name("fleet", &request.fleet)?,
+            phases: phases(&request.phases, &known_phases)?,
+            since: time(request.since_ms),
+            until: time(request.until_ms),
         })
     }
 
     /// Whether the filter can match a finished rollout.
     pub(super) fn may_have_ended(&self) -> bool {
-        let wanted = |phase: &RolloutPhase| self.phases.contains(convert::rollout_phase(*phase));
-        self.phases.is_empty() || ENDED_ROLLOUT_PHASES.iter().any(wanted)
+        let is_match = |phase: &RolloutPhase| self.phases.contains(convert::rollout_phase(*phase));
+        self.phases.is_empty() || ENDED_ROLLOUT_PHASES.iter().any(is_match)
     }
 
     pub(super) fn index_selector(&self) -> IndexSelector {
@@ -253,10 +254,13 @@ pub(super) fn text(field: &str, text: &str) -> Result<String, Status> {
     Ok(text.to_owned())
 }
 
-fn phases(asked: &[String], known: &[&str]) -> Result<BTreeSet<String>, Status> {
-    if let Some(wrong) = asked.iter().find(|phase| !known.contains(&phase.as_str())) {
-        let message = format!("`{wrong}` is not one of {}", known.join(", "));
+fn phases(phase_names: &[String], known_phases: &[&str]) -> Result<BTreeSet<String>, Status> {
+    if let Some(wrong) = phase_names
+        .iter()
+        .find(|phase| !known_phases.contains(&phase.as_str()))
+    {
+        let message = format!("`{wrong}` is not one of {}", known_phases.join(", "));
         return Err(status::invalid("phases", message));
     }
-    Ok(asked.iter().cloned().collect())
+    Ok(phase_names.iter().cloned().collect())
 }

@@ -35,21 +35,24 @@ impl ApiService {
     pub(super) async fn set_fleet_secret(
         &self,
         caller: &ApiCaller,
-        asked: v1::SetSecretRequest,
+        request: v1::SetSecretRequest,
     ) -> Result<v1::Secret, Status> {
-        let id = request_id(&asked.request_id)?;
-        let name: SecretName = parse("name", &asked.name)?;
+        let id = request_id(&request.request_id)?;
+        let name: SecretName = parse("name", &request.name)?;
         let (team, fleet) = self
-            .secret_owner(caller, &asked.team, &asked.fleet, &name)
+            .secret_owner(caller, &request.team, &request.fleet, &name)
             .await?;
-        if asked.branches.is_some() || asked.pipelines.is_some() || asked.pull_requests.is_some() {
+        if request.branches.is_some()
+            || request.pipelines.is_some()
+            || request.pull_requests.is_some()
+        {
             let why = "no step receives a fleet's secret, so it has no branches or pipelines";
             return Err(status::invalid("fleet", why));
         }
         let scope = SecretScope::Fleet(team, fleet.clone());
         let storing = self
             .secrets
-            .prepare_for_fleet(scope, name.clone(), &asked.value, None);
+            .prepare_for_fleet(scope, name.clone(), &request.value, None);
         let command = storing.await?;
         self.write(caller, id, command).await?;
         let view = self.farm.read().await?;
@@ -63,12 +66,12 @@ impl ApiService {
     pub(super) async fn delete_fleet_secret(
         &self,
         caller: &ApiCaller,
-        asked: v1::DeleteSecretRequest,
+        request: v1::DeleteSecretRequest,
     ) -> Result<(), Status> {
-        let id = request_id(&asked.request_id)?;
-        let name: SecretName = parse("name", &asked.name)?;
+        let id = request_id(&request.request_id)?;
+        let name: SecretName = parse("name", &request.name)?;
         let (_, fleet) = self
-            .secret_owner(caller, &asked.team, &asked.fleet, &name)
+            .secret_owner(caller, &request.team, &request.fleet, &name)
             .await?;
         let command = Command::DeleteFleetSecret { fleet, name };
         self.write(caller, id, command).await?;
@@ -78,9 +81,9 @@ impl ApiService {
     pub(super) async fn list_fleet_secrets(
         &self,
         caller: &ApiCaller,
-        asked: &v1::ListSecretsRequest,
+        request: &v1::ListSecretsRequest,
     ) -> Result<v1::ListSecretsResponse, Status> {
-        let name = named_fleet(&asked.team, &asked.fleet)?;
+        let name = named_fleet(&request.team, &request.fleet)?;
         let view = self.read_ledger(caller).await?;
         let fleet = find_fleet(&view, &name, caller)?;
         Ok(v1::ListSecretsResponse {

@@ -43,8 +43,8 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::ListFleetsRequest>,
     ) -> Result<Response<v1::ListFleetsResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let team = self.optional_team(&caller, &asked.team)?;
+        let params = request.into_inner();
+        let team = self.optional_team(&caller, &params.team)?;
         if let Some(team) = &team {
             caller.may(AccessVerb::View, Some(team))?;
         }
@@ -54,14 +54,14 @@ impl Fleets for ApiService {
         {
             let mut leader = FleetsClient::new(leader);
             return leader
-                .list_fleets(self.forwarded_request(asked, &caller)?)
+                .list_fleets(self.forwarded_request(params, &caller)?)
                 .await;
         }
         let view = self.read_ledger(&caller).await?;
-        let wanted =
+        let is_match =
             |of: &TeamName| team.as_ref().is_none_or(|team| team == of) && caller.can_view(of);
         let fleets = view.fleets().iter();
-        let fleets = fleets.filter(|(_, fleet)| wanted(&fleet.spec.team));
+        let fleets = fleets.filter(|(_, fleet)| is_match(&fleet.spec.team));
         let fleets = fleets.map(|(_, fleet)| self.fleet(fleet)).collect();
         Ok(Response::new(v1::ListFleetsResponse { fleets }))
     }
@@ -71,16 +71,16 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::GetFleetRequest>,
     ) -> Result<Response<v1::Fleet>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if caller.patience == ReadConsistency::Linearizable
             && let Some(leader) = self.leader_channel(&caller)?
         {
             let mut leader = FleetsClient::new(leader);
             return leader
-                .get_fleet(self.forwarded_request(asked, &caller)?)
+                .get_fleet(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.read_ledger(&caller).await?;
         let fleet = find_fleet(&view, &name, &caller)?;
         Ok(Response::new(self.fleet(fleet)))
@@ -115,23 +115,28 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::GetRolloutRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = parse("rollout", &asked.rollout)?;
+        let params = request.into_inner();
+        let id = parse("rollout", &params.rollout)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_rollout(&look.view, id, &caller)?;
-        let mut told = self.rollout(&look.view, &record);
+        let mut rollout_message = self.rollout(&look.view, &record);
         // Only the leader observes gates and providers. Without a leader, return the rollout anyway.
-        if !told.ended
+        if !rollout_message.ended
             && caller.patience == ReadConsistency::Linearizable
             && let Ok(Some(leader)) = self.leader_channel(&caller)
         {
-            let passed = self.forwarded_request(asked, &caller)?;
+            let passed = self.forwarded_request(params, &caller)?;
             if let Ok(answer) = FleetsClient::new(leader).get_rollout(passed).await {
                 return Ok(answer);
             }
         }
-        self.explain_refusal(&look.view, &caller, &record.rollout, told.waiting.as_mut());
-        Ok(Response::new(told))
+        self.explain_refusal(
+            &look.view,
+            &caller,
+            &record.rollout,
+            rollout_message.waiting.as_mut(),
+        );
+        Ok(Response::new(rollout_message))
     }
 
     async fn get_rollout_overview(
@@ -148,9 +153,9 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::GetBoardRequest>,
     ) -> Result<Response<v1::Board>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         let board = self
-            .board(&caller, &asked, super::commits::PATIENCE)
+            .board(&caller, &params, super::commits::PATIENCE)
             .await?;
         Ok(Response::new(board))
     }
@@ -160,33 +165,33 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::ListRolloutsRequest>,
     ) -> Result<Response<v1::ListRolloutsResponse>, Status> {
         let caller = caller(&request)?;
-        let mut asked = request.into_inner();
+        let mut params = request.into_inner();
         // Only the leader knows whether an open rollout is stalled. Without a leader, list them anyway.
         if !self.farm.view().rollouts().is_empty()
             && caller.patience == ReadConsistency::Linearizable
             && let Ok(Some(leader)) = self.leader_channel(&caller)
         {
-            let passed = self.forwarded_request(asked.clone(), &caller)?;
+            let passed = self.forwarded_request(params.clone(), &caller)?;
             if let Ok(answer) = FleetsClient::new(leader).list_rollouts(passed).await {
                 return Ok(answer);
             }
         }
-        self.follow_rename(&caller, &mut asked.team);
+        self.follow_rename(&caller, &mut params.team);
         caller.resolve_filter(
             &self.farm.view(),
             ScopedKind::Fleet,
-            &asked.team,
-            &mut asked.fleet,
+            &params.team,
+            &mut params.fleet,
         )?;
-        let filter = RolloutFilter::read(&asked)?;
+        let filter = RolloutFilter::read(&params)?;
         if let Some(team) = &filter.team {
             caller.may(AccessVerb::View, Some(team))?;
         }
-        let size = page::size(asked.page_size, page::PAGE, page::PAGE_MAX);
-        let page = PageRequest::read(&("rollouts", &filter), &asked.page_token, size)?;
+        let size = page::size(params.page_size, page::PAGE, page::PAGE_MAX);
+        let page = PageRequest::read(&("rollouts", &filter), &params.page_token, size)?;
         let look = self.read_ledger(&caller).await?;
         let api = self.clone();
-        let listed = self.blocking("list-rollouts", move || {
+        let listing = self.blocking("list-rollouts", move || {
             api.rollouts_of(&look.view, &filter, &caller, &page)
                 .map(|(rollouts, next)| v1::ListRolloutsResponse {
                     rollouts,
@@ -194,7 +199,7 @@ impl Fleets for ApiService {
                     seq: look.view.seq().as_u64(),
                 })
         });
-        listed.await?.map(Response::new)
+        listing.await?.map(Response::new)
     }
 
     type WatchRolloutStream = ResponseStream<v1::Rollout>;
@@ -222,19 +227,24 @@ impl Fleets for ApiService {
                     let view = api.farm.view();
                     let record = api.find_rollout(&view, id)?;
                     let record = record.ok_or_else(|| status::not_found("rollout", id))?;
-                    let mut found = api.rollout(&view, &record);
-                    api.explain_refusal(&view, &caller, &record.rollout, found.waiting.as_mut());
+                    let mut rollout_message = api.rollout(&view, &record);
+                    api.explain_refusal(
+                        &view,
+                        &caller,
+                        &record.rollout,
+                        rollout_message.waiting.as_mut(),
+                    );
                     drop(view);
-                    let ended = found.ended;
-                    let before = waiting.replace(found.waiting.clone());
-                    let other = before.is_some_and(|before| before != found.waiting);
-                    if found.seq > sent || (found.seq == sent && other) {
-                        sent = found.seq;
-                        if sender.send(Ok(found)).await.is_err() {
+                    let is_ended = rollout_message.ended;
+                    let before = waiting.replace(rollout_message.waiting.clone());
+                    let other = before.is_some_and(|before| before != rollout_message.waiting);
+                    if rollout_message.seq > sent || (rollout_message.seq == sent && other) {
+                        sent = rollout_message.seq;
+                        if sender.send(Ok(rollout_message)).await.is_err() {
                             return Ok(());
                         }
                     }
-                    if ended {
+                    if is_ended {
                         return Ok(());
                     }
                     tokio::select! {
@@ -251,13 +261,13 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::BeginRolloutRequest>,
     ) -> Result<Response<v1::Fleet>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, &caller)?;
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
-        let version: Option<VersionRef> = match asked.version.as_str() {
+        let version: Option<VersionRef> = match params.version.as_str() {
             "" => None,
             text => Some(
                 super::images::find_in(&view, team, text, &caller)?
@@ -265,10 +275,10 @@ impl Fleets for ApiService {
                     .clone(),
             ),
         };
-        let command = rollout_control::begin_command(&view, fleet, version, &asked)?;
-        let written = self.write(&caller, id, command).await?;
+        let command = rollout_control::begin_command(&view, fleet, version, &params)?;
+        let write_result = self.write(&caller, id, command).await?;
         if !matches!(
-            written.answer,
+            write_result.answer,
             CommandReply::Rollout(_) | CommandReply::Done | CommandReply::Unchanged
         ) {
             return Err(request_id_reused());
@@ -283,10 +293,10 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::AbortRolloutRequest>,
     ) -> Result<Response<v1::Rollout>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let rollout = parse("rollout", &asked.rollout)?;
-        let reason = reason(asked.reason)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let rollout = parse("rollout", &params.rollout)?;
+        let reason = reason(params.reason)?;
         self.rollout_record(rollout, &caller).await?;
         let command = Command::AbortRollout {
             rollout,
@@ -312,17 +322,17 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::PlanRolloutRequest>,
     ) -> Result<Response<v1::RolloutPlan>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        if asked.intends_start && !asked.override_policy && !asked.version.is_empty() {
-            self.check_policy(&caller, &asked).await?;
+        let params = request.into_inner();
+        if params.intends_start && !params.override_policy && !params.version.is_empty() {
+            self.check_policy(&caller, &params).await?;
         }
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = FleetsClient::new(leader);
             return leader
-                .plan_rollout(self.forwarded_request(asked, &caller)?)
+                .plan_rollout(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(self.plan_on_leader(&caller, &asked).await?))
+        Ok(Response::new(self.plan_on_leader(&caller, &params).await?))
     }
 
     async fn freeze(
@@ -357,8 +367,8 @@ impl Fleets for ApiService {
         request: tonic::Request<v1::ListCommandsRequest>,
     ) -> Result<Response<v1::ListCommandsResponse>, Status> {
         let caller = caller(&request)?;
-        let found = self.commands_of(&caller, &request.into_inner()).await?;
-        Ok(Response::new(found))
+        let response = self.commands_of(&caller, &request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn cancel_command(
@@ -386,11 +396,11 @@ impl ApiService {
     /// Converts a fleet from this member's state. Instances are included only on the leader.
     pub(crate) fn fleet(&self, fleet: &FleetRecord) -> v1::Fleet {
         let name = &fleet.spec.name;
-        let seen = self.live_state.observation(name);
+        let observation = self.live_state.observation(name);
         let view = self.farm.view();
-        let status = self.status_reader(&view).fleet(fleet, seen.as_ref());
+        let status = self.status_reader(&view).fleet(fleet, observation.as_ref());
         let note = self.live_state.note(name);
-        let mut message = convert::fleet(&view, fleet, seen.as_ref(), note, status);
+        let mut message = convert::fleet(&view, fleet, observation.as_ref(), note, status);
         message.scaling = super::scaling::of_fleet(fleet, self.live_state.scaling(name));
         // A farm-wide freeze also applies to the fleet.
         if message.frozen.is_none() {
@@ -459,23 +469,23 @@ impl ApiService {
         let open =
             open.filter(|(_, open)| caller.can_view(&open.team) && filter.wants_rollout(open));
         let mut ids: BTreeSet<RolloutId> = open.map(|(id, _)| *id).take(page.size + 1).collect();
-        let wanted = ArchiveQuery {
+        let query = ArchiveQuery {
             by: filter.index_selector(),
             before: page.last.map(|id| id.0),
             since: filter.since,
             until: filter.until,
             limit: page.size + 1,
         };
-        let keep = |id, ended: &RolloutSummary| {
-            caller.can_view_record(view, &ended.team, id) && filter.wants_summary(ended)
+        let keep = |id, summary: &RolloutSummary| {
+            caller.can_view_record(view, &summary.team, id) && filter.wants_summary(summary)
         };
         let teams = caller.listed_teams(filter.team.as_ref());
-        let found = match filter.may_have_ended() {
-            true => self.archive.list_by_id(&wanted, teams, keep)?,
+        let archive_page = match filter.may_have_ended() {
+            true => self.archive.list_by_id(&query, teams, keep)?,
             false => ArchivePage::default(),
         };
-        ids.extend(found.ids.into_iter().map(RolloutId));
-        let stopped = found.stopped.map(RolloutId);
+        ids.extend(archive_page.ids.into_iter().map(RolloutId));
+        let stopped = archive_page.stopped.map(RolloutId);
         // The scan has not covered ids below that position.
         ids.retain(|id| stopped.is_none_or(|stopped| *id >= stopped));
         let mut rollouts = Vec::new();
@@ -562,11 +572,11 @@ impl ApiService {
         sender: &ResponseSender<v1::Fleet>,
         sent: &mut Option<v1::Fleet>,
     ) -> Result<WatchEnd, Status> {
-        let asked = v1::GetFleetRequest {
+        let request = v1::GetFleetRequest {
             fleet: name.to_string(),
         };
         let answer = FleetsClient::new(leader)
-            .watch_fleet(forwarded_request(asked, caller)?)
+            .watch_fleet(forwarded_request(request, caller)?)
             .await;
         let mut fleets = answer?.into_inner();
         let mut any = false;
@@ -608,9 +618,9 @@ pub(super) fn find_fleet<'v>(
     let fleet = view.fleets().get(name);
     let fleet = fleet.filter(|fleet| caller.finds("fleet", name, &fleet.spec.team));
     fleet.ok_or_else(|| {
-        let seen = view.fleets().iter();
-        let seen = seen.filter(|(_, fleet)| caller.can_view(&fleet.spec.team));
-        let names = seen.map(|(name, _)| name.to_string());
+        let visible_fleets = view.fleets().iter();
+        let visible_fleets = visible_fleets.filter(|(_, fleet)| caller.can_view(&fleet.spec.team));
+        let names = visible_fleets.map(|(name, _)| name.to_string());
         status::not_found_near("fleet", name.as_ref(), names)
     })
 }

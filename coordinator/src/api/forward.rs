@@ -46,11 +46,13 @@ pub(super) fn forwarded_request<T>(
     caller: &ApiCaller,
 ) -> Result<tonic::Request<T>, Status> {
     let mut request = tonic::Request::new(message);
-    let shown = format!("Bearer {}", caller.token.expose());
-    let mut shown = MetadataValue::try_from(shown)
+    let authorization = format!("Bearer {}", caller.token.expose());
+    let mut authorization = MetadataValue::try_from(authorization)
         .map_err(|_| status::unauthenticated("the token is not a valid header value"))?;
-    shown.set_sensitive(true);
-    request.metadata_mut().insert("authorization", shown);
+    authorization.set_sensitive(true);
+    request
+        .metadata_mut()
+        .insert("authorization", authorization);
     request
         .metadata_mut()
         .insert(HOPS, (caller.hops + 1).into());

@@ -99,12 +99,12 @@ impl ApiService {
         let own = self.farm.handle().member();
         // Each attempt is independent, because the previous leader's outcome does not apply to the
         // next one.
-        let asked = MembershipChange::Transfer(to);
+        let change = MembershipChange::Transfer(to);
         tracing::info!(principal = %caller.principal.name, request_id, ?to, "An administrator is transferring leadership.");
         let heir = self
             .farm
             .handle()
-            .change("", asked)
+            .change("", change)
             .await
             .map_err(change_status)?;
         if heir.members == [own] {
@@ -112,8 +112,9 @@ impl ApiService {
         }
         let (what, object) = described(&MembershipChange::Transfer(heir.members.first().copied()));
         self.note_action(&caller.principal, what, object);
-        let mut seen = self.farm.status();
-        let others = seen.wait_for(|status| status.leader.is_some_and(|leader| leader != own));
+        let mut status_updates = self.farm.status();
+        let others =
+            status_updates.wait_for(|status| status.leader.is_some_and(|leader| leader != own));
         match timeout(&**self.farm.clock(), HAND_OVER, others).await {
             Ok(Ok(status)) => Ok(status.leader.unwrap_or(0)),
             _ => {

@@ -41,12 +41,12 @@ pub(super) fn routes(farm: &LedgerClient, tasks: &TaskRegistry) -> Router {
 
 async fn follow(farm: LedgerClient, reporter: HealthReporter) {
     let mut leadership = farm.leadership();
-    let mut said = None;
+    let mut last_reported = None;
     loop {
         let now = *leadership.borrow_and_update();
         let led = now.leader.is_some() && !now.stopped;
-        if said != Some(led) {
-            said = Some(led);
+        if last_reported != Some(led) {
+            last_reported = Some(led);
             let word = match led {
                 true => ServingStatus::Serving,
                 false => ServingStatus::NotServing,

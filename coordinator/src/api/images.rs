@@ -34,18 +34,18 @@ impl Images for ApiService {
         request: tonic::Request<v1::ListImagesRequest>,
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
         let caller = caller(&request)?;
-        let mut asked = request.into_inner();
-        self.follow_rename(&caller, &mut asked.team);
+        let mut params = request.into_inner();
+        self.follow_rename(&caller, &mut params.team);
         // Another team's image is always `OWNER/NAME`.
-        let may_be_shared = asked.name.is_empty() || asked.name.contains('/');
+        let may_be_shared = params.name.is_empty() || params.name.contains('/');
         caller.resolve_filter(
             &self.farm.view(),
             ScopedKind::Image,
-            &asked.team,
-            &mut asked.name,
+            &params.team,
+            &mut params.name,
         )?;
-        let team = optional_name::<TeamName>("team", &asked.team)?;
-        let name = optional_name::<ImageName>("name", &asked.name)?;
+        let team = optional_name::<TeamName>("team", &params.team)?;
+        let name = optional_name::<ImageName>("name", &params.name)?;
         if let Some(team) = &team {
             let view = self.farm.view();
             let mut images = view.images().iter().map(|(_, image)| image);
@@ -53,13 +53,13 @@ impl Images for ApiService {
                 caller.may(AccessVerb::View, Some(team))?;
             }
         }
-        let size = page::size(asked.page_size, page::PAGE, page::PAGE_MAX);
-        let of = ("images", &asked.team, &asked.name);
-        let page: PageRequest<ImageName> = PageRequest::read(&of, &asked.page_token, size)?;
-        let most = page::size(asked.versions, VERSIONS, page::PAGE_MAX);
+        let size = page::size(params.page_size, page::PAGE, page::PAGE_MAX);
+        let of = ("images", &params.team, &params.name);
+        let page: PageRequest<ImageName> = PageRequest::read(&of, &params.page_token, size)?;
+        let most = page::size(params.versions, VERSIONS, page::PAGE_MAX);
         let look = self.read_ledger(&caller).await?;
         let view = &look.view;
-        let wanted = |image: &ImageRecord| {
+        let is_match = |image: &ImageRecord| {
             let is_named = |name: &ImageName| match caller.can_view(&image.team) {
                 true => *name == image.name,
                 false => *name == image.shared_name(),
@@ -77,7 +77,7 @@ impl Images for ApiService {
             .images()
             .iter()
             .filter(|(name, image)| {
-                page.last.as_ref().is_none_or(|last| *name > last) && wanted(image)
+                page.last.as_ref().is_none_or(|last| *name > last) && is_match(image)
             })
             .map(|(_, image)| image)
             .take(size + 1)
@@ -87,7 +87,7 @@ impl Images for ApiService {
         let last = images.last().filter(|_| more);
         let next_page_token = page.next(last.map(|last| last.name.clone()));
         let images = images.into_iter().map(|image| {
-            let newest = match asked.before_version {
+            let newest = match params.before_version {
                 0 => image.newest,
                 before => image.newest.min(before - 1),
             };
@@ -148,15 +148,15 @@ impl Images for ApiService {
         request: tonic::Request<v1::RevokeVersionRequest>,
     ) -> Result<Response<v1::RevokeVersionResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         // Only the leader knows which instances run it.
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
             return leader
-                .revoke_version(self.forwarded_request(asked, &caller)?)
+                .revoke_version(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(self.revoke_image(&caller, asked).await?))
+        Ok(Response::new(self.revoke_image(&caller, params).await?))
     }
 
     async fn find_instances(
@@ -164,16 +164,16 @@ impl Images for ApiService {
         request: tonic::Request<v1::FindInstancesRequest>,
     ) -> Result<Response<v1::FindInstancesResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
             return leader
-                .find_instances(self.forwarded_request(asked, &caller)?)
+                .find_instances(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(match asked.package.is_empty() {
-            true => self.find_instances_on_leader(&caller, &asked).await?,
-            false => self.find_package_on_leader(&caller, &asked).await?,
+        Ok(Response::new(match params.package.is_empty() {
+            true => self.find_instances_on_leader(&caller, &params).await?,
+            false => self.find_package_on_leader(&caller, &params).await?,
         }))
     }
 
@@ -191,14 +191,14 @@ impl Images for ApiService {
         request: tonic::Request<v1::DeleteVersionRequest>,
     ) -> Result<Response<v1::DeleteVersionResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
             return leader
-                .delete_version(self.forwarded_request(asked, &caller)?)
+                .delete_version(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(self.delete_image(&caller, asked).await?))
+        Ok(Response::new(self.delete_image(&caller, params).await?))
     }
 
     async fn get_expiry(
@@ -206,14 +206,16 @@ impl Images for ApiService {
         request: tonic::Request<v1::GetExpiryRequest>,
     ) -> Result<Response<v1::Expiry>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
             return leader
-                .get_expiry(self.forwarded_request(asked, &caller)?)
+                .get_expiry(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(self.expiry_on_leader(&caller, &asked).await?))
+        Ok(Response::new(
+            self.expiry_on_leader(&caller, &params).await?,
+        ))
     }
 
     type SignChecksumStream = ResponseStream<v1::SignedChecksum>;
@@ -250,14 +252,14 @@ impl Images for ApiService {
         request: tonic::Request<v1::GetImageUsageRequest>,
     ) -> Result<Response<v1::ImageUsage>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = ImagesClient::new(leader);
             return leader
-                .get_image_usage(self.forwarded_request(asked, &caller)?)
+                .get_image_usage(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        Ok(Response::new(self.usage_on_leader(&caller, &asked).await?))
+        Ok(Response::new(self.usage_on_leader(&caller, &params).await?))
     }
 
     type ReadDocumentStream = ResponseStream<v1::ExportChunk>;
@@ -267,15 +269,17 @@ impl Images for ApiService {
         request: tonic::Request<v1::ReadDocumentRequest>,
     ) -> Result<Response<ResponseStream<v1::ExportChunk>>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         let view = self.farm.read().await?;
         // The other documents name the owner's repositories, users and images.
-        let found = match asked.document.as_str() {
-            "cyclonedx" | "spdx" | "key" => sharing::find_readable(&view, &asked.version, &caller)?,
-            _ => find(&view, &asked.version, &caller)?,
+        let image_version = match params.document.as_str() {
+            "cyclonedx" | "spdx" | "key" => {
+                sharing::find_readable(&view, &params.version, &caller)?
+            }
+            _ => find(&view, &params.version, &caller)?,
         };
-        let image = found.image.clone();
-        let blob = match asked.document.as_str() {
+        let image = image_version.image.clone();
+        let blob = match params.document.as_str() {
             "cyclonedx" => image.bills.map(|bills| bills.cyclonedx),
             "spdx" => image.bills.map(|bills| bills.spdx),
             "provenance" => image.provenance,
@@ -285,19 +289,19 @@ impl Images for ApiService {
                 return Ok(Response::new(self.document(key.into_bytes())));
             }
             _ => {
-                let known = "one of cyclonedx, spdx, provenance, scan, key";
-                return Err(status::invalid("document", known));
+                let expected_values = "one of cyclonedx, spdx, provenance, scan, key";
+                return Err(status::invalid("document", expected_values));
             }
         };
         let Some(blob) = blob else {
-            let message = match asked.document.as_str() {
+            let message = match params.document.as_str() {
                 "scan" => format!(
                     "{} has not been scanned: its pipeline has no `scan` among its tests",
-                    asked.version
+                    params.version
                 ),
                 document => format!(
                     "{} was baked before versions had a document `{document}`; bake it again",
-                    asked.version
+                    params.version
                 ),
             };
             return Err(status::error(
@@ -321,22 +325,26 @@ impl Images for ApiService {
         request: tonic::Request<v1::ExportImageRequest>,
     ) -> Result<Response<ResponseStream<v1::ExportChunk>>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         let view = self.farm.read().await?;
-        let found = sharing::find_readable(&view, &asked.version, &caller)?;
-        let shown = sharing::visible_version(&view, &caller, found);
-        if let Some(revoked) = shown.revoked.as_ref().filter(|_| !asked.allow_revoked) {
-            let (version, by, reason) = (&shown.version, &revoked.by, &revoked.reason);
+        let image_version = sharing::find_readable(&view, &params.version, &caller)?;
+        let visible_version = sharing::visible_version(&view, &caller, image_version);
+        if let Some(revoked) = visible_version
+            .revoked
+            .as_ref()
+            .filter(|_| !params.allow_revoked)
+        {
+            let (version, by, reason) = (&visible_version.version, &revoked.by, &revoked.reason);
             let message = format!("{version} was revoked by {by}: {reason}");
             return Err(status::error(Code::FailedPrecondition, "REVOKED", message));
         }
-        let image = found.image.clone();
+        let image = image_version.image.clone();
         if let Some(azure) = &image.azure {
             let mut message = format!(
                 "{} was baked on Azure, so its disk is stored there",
-                asked.version
+                params.version
             );
-            if !shown.read_only {
+            if !visible_version.read_only {
                 message = format!("{message}: {}", azure.snapshot);
             }
             return Err(status::error(
@@ -351,7 +359,7 @@ impl Images for ApiService {
             .await?
             .map_err(|err| status::internal(&err))?;
         let (raw, manifest) = (manifest.len(), Arc::new(manifest));
-        let (header, footer) = match asked.format.as_str() {
+        let (header, footer) = match params.format.as_str() {
             "raw" => {
                 let digest = image.disk_digest.to_string();
                 (v1::ExportHeader { size: raw, digest }, None)
@@ -501,9 +509,9 @@ pub(super) fn find_in<'l>(
         if image.is_some_and(|image| caller.finds("image", text, &image.team)) {
             return status::not_found("image version", text);
         }
-        let seen = ledger.images().iter();
-        let seen = seen.filter(|(_, image)| caller.can_view(&image.team));
-        let names = seen.map(|(name, _)| name.to_string());
+        let visible_images = ledger.images().iter();
+        let visible_images = visible_images.filter(|(_, image)| caller.can_view(&image.team));
+        let names = visible_images.map(|(name, _)| name.to_string());
         status::not_found_near("image", name.as_ref(), names)
     };
     let number = number.ok_or_else(missing)?;

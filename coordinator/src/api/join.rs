@@ -31,9 +31,9 @@ impl WorkerTokens for ApiService {
                  and need no certificates; `oast operator pki init` sets up a farm with TLS";
             return Err(status::error(Code::FailedPrecondition, "NO_TLS", message));
         };
-        let asked = request.into_inner();
-        let worker = optional_name::<WorkerName>("worker", &asked.worker)?;
-        let ttl_ms = match asked.ttl_ms {
+        let params = request.into_inner();
+        let worker = optional_name::<WorkerName>("worker", &params.worker)?;
+        let ttl_ms = match params.ttl_ms {
             0 => u64::try_from(TTL.as_millis()).unwrap_or(u64::MAX),
             said => said,
         };
@@ -61,12 +61,13 @@ impl WorkerTokens for ApiService {
         let id = Some(random::request_id());
         self.write(&caller, id, command).await?;
         let view = self.farm.read().await?;
-        let made = view.join_token(&hash);
+        let token_record = view.join_token(&hash);
         Ok(Response::new(v1::CreateWorkerTokenResponse {
             token: token.expose().clone(),
             ca_hash: root.pin(),
             addresses: self.farm.addresses(),
-            expires_at_ms: made.map_or(0, |made| made.expires_at.as_millis()),
+            expires_at_ms: token_record
+                .map_or(0, |token_record| token_record.expires_at.as_millis()),
         }))
     }
 

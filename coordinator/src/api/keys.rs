@@ -50,17 +50,17 @@ impl ApiService {
     pub(super) async fn rotate_key(
         &self,
         caller: &ApiCaller,
-        asked: v1::RotateSigningKeyRequest,
+        request: v1::RotateSigningKeyRequest,
     ) -> Result<v1::FarmKeys, Status> {
         self.authorize_key_change(caller).await?;
-        let id = request_id(&asked.request_id)?;
-        if asked.reason.len() > REASON_MAX {
+        let id = request_id(&request.request_id)?;
+        if request.reason.len() > REASON_MAX {
             let message = format!("a reason can have at most {REASON_MAX} bytes");
             return Err(status::invalid("reason", message));
         }
-        let command = self.secrets.rotation(asked.reason, asked.force)?;
+        let command = self.secrets.rotation(request.reason, request.force)?;
         self.write(caller, id, command).await?;
-        if asked.force {
+        if request.force {
             self.farm.read().await?;
             self.secrets.reencrypt_authority(true).await?;
         }
@@ -70,10 +70,10 @@ impl ApiService {
     pub(super) async fn reencrypt(
         &self,
         caller: &ApiCaller,
-        asked: v1::ReencryptSecretsRequest,
+        request: v1::ReencryptSecretsRequest,
     ) -> Result<v1::FarmKeys, Status> {
         self.authorize_key_change(caller).await?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         self.write(caller, id, self.secrets.reencryption()?).await?;
         self.farm.read().await?;
         self.secrets.reencrypt_values().await?;

@@ -125,11 +125,11 @@ impl ApiService {
                         let look = poll_segments(&mut segments);
                         (segments, look)
                     });
-                    let (back, found) = read.await?;
+                    let (back, log_batch) = read.await?;
                     segments = back;
-                    let found = found?;
-                    let (sent, more) = (!found.lines.is_empty(), found.more);
-                    for message in messages(found, &mut segments) {
+                    let log_batch = log_batch?;
+                    let (sent, more) = (!log_batch.lines.is_empty(), log_batch.more);
+                    for message in messages(log_batch, &mut segments) {
                         if sender.send(Ok(message)).await.is_err() {
                             return Ok(());
                         }
@@ -156,12 +156,12 @@ impl ApiService {
     /// The attempts of a source, and whether it has ended.
     fn attempts(&self, source: &LogSource) -> Result<(SegmentFolders, bool), Status> {
         let view = self.farm.view();
-        let mut found = SegmentFolders::new();
+        let mut folders = SegmentFolders::new();
         let mut add = |task: &Task, folder: String| {
             for attempt in &task.attempts {
                 let expected = logged_attempt(task).filter(|it| it.token == attempt.token);
                 let expected_at = expected.map(|it| it.granted_at.as_millis());
-                found.insert(
+                folders.insert(
                     (task.id, attempt.token.as_u64()),
                     (folder.clone(), expected_at),
                 );
@@ -202,7 +202,7 @@ impl ApiService {
                 let execution = fleet.and_then(|fleet| fleet.commands.get(*id));
                 let execution = execution.ok_or_else(|| status::not_found("execution", id))?;
                 for (task, token) in view.log_segments(execution) {
-                    found.insert(
+                    folders.insert(
                         (task, token.as_u64()),
                         (folder_of(execution.run(), *id), None),
                     );
@@ -210,7 +210,7 @@ impl ApiService {
                 execution.ended.is_some()
             }
         };
-        Ok((found, has_ended))
+        Ok((folders, has_ended))
     }
 
     fn segment(
@@ -265,12 +265,12 @@ fn poll_segments(segments: &mut BTreeMap<CursorKey, SegmentCursor>) -> Result<Lo
         if segment.ended || segment.is_drained {
             continue;
         }
-        let found = segment.reader.read(segment.offset, READ_BYTES);
-        let found = found.map_err(|err| status::internal(&err))?;
+        let log_batch = segment.reader.read(segment.offset, READ_BYTES);
+        let log_batch = log_batch.map_err(|err| status::internal(&err))?;
         // An end marker counts only once the lines before it have been sent.
-        segment.is_drained = !found.ended;
-        segment.is_absent = found.is_absent;
-        if let Some(time_ms) = segment.expected_at.filter(|_| found.is_absent) {
+        segment.is_drained = !log_batch.ended;
+        segment.is_absent = log_batch.is_absent;
+        if let Some(time_ms) = segment.expected_at.filter(|_| log_batch.is_absent) {
             let notice = LogRecord {
                 time_ms,
                 step: NO_STEP,
@@ -279,21 +279,21 @@ fn poll_segments(segments: &mut BTreeMap<CursorKey, SegmentCursor>) -> Result<Lo
             };
             look.lines.push((*key, notice));
         }
-        if found.records.is_empty() {
-            segment.ended = found.ended;
+        if log_batch.records.is_empty() {
+            segment.ended = log_batch.ended;
             continue;
         }
-        let bytes: u64 = found.records.iter().map(LogRecord::stored_bytes).sum();
+        let bytes: u64 = log_batch.records.iter().map(LogRecord::stored_bytes).sum();
         // Nearly a full read: there is probably more, and it may be older than others' lines.
         if bytes + LARGEST_RECORD >= READ_BYTES as u64 {
             // Use the maximum timestamp, not the last, because the clock may have jumped backwards.
-            let latest = found.records.iter().map(|record| record.time_ms).max();
+            let latest = log_batch.records.iter().map(|record| record.time_ms).max();
             look.until = look.until.min(latest.unwrap_or(u64::MAX));
             look.more = true;
             segment.is_drained = false;
         }
         look.lines
-            .extend(found.records.into_iter().map(|record| (*key, record)));
+            .extend(log_batch.records.into_iter().map(|record| (*key, record)));
     }
     // Stable, so that lines of one segment keep their order even if its clock jumped backwards.
     look.lines.sort_by_key(|(_, record)| record.time_ms);
@@ -308,15 +308,15 @@ fn messages(
     let mut messages = Vec::new();
     let mut lines = Vec::new();
     let mut touched = BTreeSet::new();
-    let mut held = BTreeSet::new();
+    let mut deferred_keys = BTreeSet::new();
     let mut bytes = 0;
     for (key, record) in look.lines {
         let Some(segment) = segments.get_mut(&key) else {
             continue;
         };
         // Once a line is held back, so are all later lines of its segment.
-        if record.time_ms > look.until || held.contains(&key) {
-            held.insert(key);
+        if record.time_ms > look.until || deferred_keys.contains(&key) {
+            deferred_keys.insert(key);
             segment.is_drained = false;
             continue;
         }

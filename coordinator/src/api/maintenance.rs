@@ -84,7 +84,7 @@ impl ApiService {
             caller,
             "save-snapshot",
             |sender| async move {
-                let written = api.blocking("save-snapshot", move || {
+                let snapshot_task = api.blocking("save-snapshot", move || {
                     let status = handle.status().borrow().clone();
                     let maker = BackupOrigin {
                         status: &status,
@@ -94,7 +94,7 @@ impl ApiService {
                     let mut parts = save(&handle.view(), &*handle.history(), &maker, parts)?;
                     parts.flush().map_err(SaveError::Write)
                 });
-                written.await??;
+                snapshot_task.await??;
                 let saved = api.metrics.gauge(Metric::BackupTime);
                 saved.set(now_ms / 1000);
                 Ok(())
@@ -109,8 +109,10 @@ impl ApiService {
     ) -> Result<Response<v1::FarmVersion>, Status> {
         caller.may(AccessVerb::View, None)?;
         if let Some(leader) = self.leader_channel(caller)? {
-            let asked = self.forwarded_request(v1::GetVersionRequest {}, caller)?;
-            return OperatorClient::new(leader).get_version(asked).await;
+            let leader_request = self.forwarded_request(v1::GetVersionRequest {}, caller)?;
+            return OperatorClient::new(leader)
+                .get_version(leader_request)
+                .await;
         }
         let view = self.farm.read().await?;
         let farm = view.farm();
@@ -133,10 +135,10 @@ impl ApiService {
     pub(super) async fn hold(
         &self,
         caller: &ApiCaller,
-        asked: v1::HoldVersionRequest,
+        request: v1::HoldVersionRequest,
     ) -> Result<Response<v1::FarmVersion>, Status> {
-        let id = Some(asked.request_id).filter(|id| !id.is_empty());
-        let command = Command::HoldVersion { held: asked.held };
+        let id = Some(request.request_id).filter(|id| !id.is_empty());
+        let command = Command::HoldVersion { held: request.held };
         self.write(caller, id, command).await?;
         let clock = self.farm.clock();
         let deadline = clock.monotonic() + RAISE_TIMEOUT;

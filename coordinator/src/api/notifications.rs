@@ -25,19 +25,19 @@ impl ApiService {
     pub(super) async fn send_samples(
         &self,
         caller: &ApiCaller,
-        asked: v1::TestNotificationsRequest,
+        request: v1::TestNotificationsRequest,
     ) -> Result<v1::TestNotificationsResponse, Status> {
-        let team = self.named_team(caller, &asked.team)?;
+        let team = self.named_team(caller, &request.team)?;
         caller.may(AccessVerb::Manage, Some(&team))?;
         let view = self.farm.read().await?;
         let record = view.teams().get(&team);
         let record = record.ok_or_else(|| status::not_found("team", &team))?;
         let mut rules = record.spec.notifications.clone();
         drop(view);
-        if !asked.rule.is_empty() {
-            rules.retain(|rule| rule.name == asked.rule);
+        if !request.rule.is_empty() {
+            rules.retain(|rule| rule.name == request.rule);
             if rules.is_empty() {
-                return Err(status::not_found("notification rule", &asked.rule));
+                return Err(status::not_found("notification rule", &request.rule));
             }
         }
         let user = &caller.principal.name;

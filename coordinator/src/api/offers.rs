@@ -21,7 +21,7 @@ impl ApiService {
 
     /// The command that a rollback of this fleet to this version would write.
     pub(crate) fn rollback_command(view: &Ledger, fleet: &str, version: &str) -> Option<Command> {
-        let asked = v1::BeginRolloutRequest {
+        let request = v1::BeginRolloutRequest {
             again: !version.is_empty(),
             rollback: true,
             ..v1::BeginRolloutRequest::default()
@@ -30,7 +30,7 @@ impl ApiService {
             view,
             view.fleets().get(fleet)?,
             version.parse().ok(),
-            &asked,
+            &request,
         )
         .ok()
     }

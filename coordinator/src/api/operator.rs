@@ -69,26 +69,26 @@ impl Operator for ApiService {
         request: tonic::Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let role = match asked.role.as_str() {
+        let params = request.into_inner();
+        let role = match params.role.as_str() {
             "viewer" => TeamRole::Viewer,
             "operator" => TeamRole::Operator,
             "admin" => TeamRole::Admin,
             _ => return Err(status::invalid("role", "one of viewer, operator, admin")),
         };
-        let name = asked.name;
+        let name = params.name;
         if name.is_empty() || name.len() > NAME_MAX || name.chars().any(char::is_control) {
             let message = format!("a token's name can have at most {NAME_MAX} characters");
             return Err(status::invalid("name", message));
         }
-        let team = match self.optional_team(&caller, &asked.team)? {
+        let team = match self.optional_team(&caller, &params.team)? {
             None => self.farm.read().await?.team_in_token_name(&name),
             team => team,
         };
         // The denial must not show whether the team in a name exists.
         let scope = team
             .as_ref()
-            .filter(|team| caller.can_view(team) || !asked.team.is_empty());
+            .filter(|team| caller.can_view(team) || !params.team.is_empty());
         caller.may(AccessVerb::Manage, scope)?;
         let token = random::token();
         let hash = auth::hash(token.expose());
@@ -97,13 +97,13 @@ impl Operator for ApiService {
             name,
             role,
             team,
-            ttl_ms: Some(asked.ttl_ms).filter(|ttl| *ttl > 0),
-            person: person(asked.user, asked.groups)?,
+            ttl_ms: Some(params.ttl_ms).filter(|ttl| *ttl > 0),
+            person: person(params.user, params.groups)?,
         };
         // Use a fresh id: a cached response for the caller's id would belong to a different token.
         let id = Some(random::request_id());
-        let written = self.write(&caller, id, command).await?;
-        let view = self.farm.wait_for_applied(written.seq).await?;
+        let write_result = self.write(&caller, id, command).await?;
+        let view = self.farm.wait_for_applied(write_result.seq).await?;
         let name = view
             .token(&hash)
             .map(|stored| stored.principal.name.clone());
@@ -173,8 +173,8 @@ impl Operator for ApiService {
         request: tonic::Request<v1::ListAuditRequest>,
     ) -> Result<Response<v1::ListAuditResponse>, Status> {
         let caller = caller(&request)?;
-        let listed = self.audit(caller, request.into_inner()).await?;
-        Ok(Response::new(listed))
+        let response = self.audit(caller, request.into_inner()).await?;
+        Ok(Response::new(response))
     }
 
     async fn remove_worker(
@@ -183,13 +183,13 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::RemoveWorkerResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
         let command = Command::RemoveWorker {
-            worker: parse("name", &asked.name)?,
-            reason: match asked.readmit {
+            worker: parse("name", &params.name)?,
+            reason: match params.readmit {
                 true => None,
-                false => Some(reason(asked.reason)?),
+                false => Some(reason(params.reason)?),
             },
         };
         self.write(&caller, id, command).await?;
@@ -202,18 +202,18 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::DrainWorkerResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let why = reason(asked.reason)?;
-        let worker = parse("name", &asked.name)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let why = reason(params.reason)?;
+        let worker = parse("name", &params.name)?;
         let view = self.farm.read().await?;
         if !view.workers().contains(&worker) && !view.drained().contains(&worker) {
-            let known = view.workers().iter().map(|(name, _)| name.as_str());
-            return Err(status::not_found_near("worker", &asked.name, known));
+            let worker_names = view.workers().iter().map(|(name, _)| name.as_str());
+            return Err(status::not_found_near("worker", &params.name, worker_names));
         }
         let command = Command::DrainWorker {
             worker,
-            reason: (!asked.undrain).then_some(why),
+            reason: (!params.undrain).then_some(why),
         };
         self.write(&caller, id, command).await?;
         Ok(Response::new(v1::DrainWorkerResponse {}))
@@ -225,10 +225,10 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::ReserveWorkerResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let teams = asked.teams.iter().map(|team| parse("teams", team));
-        let mut name = asked.name.clone();
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let teams = params.teams.iter().map(|team| parse("teams", team));
+        let mut name = params.name.clone();
         if name.contains('/') {
             // A worker fleet's machines are called after its external name.
             let view = self.farm.read().await?;
@@ -249,40 +249,41 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::ListWorkersResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::View, None)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if caller.patience == ReadConsistency::Linearizable
             && let Some(leader) = self.leader_channel(&caller)?
         {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .list_workers(self.forwarded_request(asked, &caller)?)
+                .list_workers(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let size = page::size(asked.page_size, WORKERS_PAGE, WORKERS_PAGE_MAX);
-        let of = ("workers", &asked.region, &asked.capability);
-        let page: PageRequest<(u64, String)> = PageRequest::read(&of, &asked.page_token, size)?;
+        let size = page::size(params.page_size, WORKERS_PAGE, WORKERS_PAGE_MAX);
+        let of = ("workers", &params.region, &params.capability);
+        let page: PageRequest<(u64, String)> = PageRequest::read(&of, &params.page_token, size)?;
         let view = self.read_ledger(&caller).await?;
-        let mut seen = self.live_state.workers();
-        seen.retain(|seen| {
-            let session = &seen.session;
-            (asked.region.is_empty() || session.region == asked.region)
-                && (asked.capability.is_empty() || session.capabilities.contains(&asked.capability))
+        let mut sightings = self.live_state.workers();
+        sightings.retain(|sightings| {
+            let session = &sightings.session;
+            (params.region.is_empty() || session.region == params.region)
+                && (params.capability.is_empty()
+                    || session.capabilities.contains(&params.capability))
         });
         // Newest connection first, with ties within a millisecond broken by name.
-        let place = |seen: &WorkerSight| {
-            let name = seen.session.worker.to_string();
-            (seen.connected_at.as_millis(), name)
+        let place = |sightings: &WorkerSight| {
+            let name = sightings.session.worker.to_string();
+            (sightings.connected_at.as_millis(), name)
         };
-        seen.sort_by_key(|seen| std::cmp::Reverse(place(seen)));
+        sightings.sort_by_key(|sightings| std::cmp::Reverse(place(sightings)));
         if let Some(last) = &page.last {
-            seen.retain(|seen| place(seen) < *last);
+            sightings.retain(|sightings| place(sightings) < *last);
         }
-        let more = seen.len() > size;
-        seen.truncate(size);
-        let next_page_token = page.next(seen.last().filter(|_| more).map(place));
-        let workers = seen.into_iter().map(|seen| {
-            let session = seen.session;
-            let held = view.leases().iter().filter(|(_, lease)| {
+        let more = sightings.len() > size;
+        sightings.truncate(size);
+        let next_page_token = page.next(sightings.last().filter(|_| more).map(place));
+        let workers = sightings.into_iter().map(|sightings| {
+            let session = sightings.session;
+            let leases = view.leases().iter().filter(|(_, lease)| {
                 lease.worker == session.worker && lease.incarnation == session.incarnation
             });
             let teams = view.reservation(session.worker.as_str());
@@ -294,13 +295,13 @@ impl Operator for ApiService {
                 name: session.worker.to_string(),
                 region: session.region,
                 arch: session.arch,
-                version: seen.build.version,
-                commit: seen.build.commit,
+                version: sightings.build.version,
+                commit: sightings.build.commit,
                 slots: session.slots,
-                tasks: held.map(|(_, lease)| lease.task.to_string()).collect(),
+                tasks: leases.map(|(_, lease)| lease.task.to_string()).collect(),
                 capabilities: session.capabilities.into_iter().collect(),
-                connected_at_ms: seen.connected_at.as_millis(),
-                silent_ms: u64::try_from(seen.silent.as_millis()).unwrap_or(u64::MAX),
+                connected_at_ms: sightings.connected_at.as_millis(),
+                silent_ms: u64::try_from(sightings.silent.as_millis()).unwrap_or(u64::MAX),
                 draining: session.cordoned,
             }
         });
@@ -317,13 +318,13 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::ListPeersResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::View, None)?;
-        let asked = request.into_inner();
-        if asked.from_leader
+        let params = request.into_inner();
+        if params.from_leader
             && let Ok(Some(leader)) = self.leader_channel(&caller)
         {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .list_peers(self.forwarded_request(asked, &caller)?)
+                .list_peers(self.forwarded_request(params, &caller)?)
                 .await;
         }
         let status = self.farm.status().borrow().clone();
@@ -349,18 +350,18 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::AddLearnersResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
-        group::check_addresses(&asked.addresses)?;
-        self.check_internal_ports(&asked.addresses)?;
+        let params = request.into_inner();
+        group::check_addresses(&params.addresses)?;
+        self.check_internal_ports(&params.addresses)?;
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .add_learners(self.forwarded_request(asked, &caller)?)
+                .add_learners(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let change = MembershipChange::AddLearners(asked.addresses);
+        let change = MembershipChange::AddLearners(params.addresses);
         let members = self
-            .change_group(&caller, &asked.request_id, change)
+            .change_group(&caller, &params.request_id, change)
             .await?;
         Ok(Response::new(v1::AddLearnersResponse { members }))
     }
@@ -371,20 +372,20 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::PromoteMemberResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .promote_member(self.forwarded_request(asked, &caller)?)
+                .promote_member(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        self.require_fit_store(asked.member).await?;
+        self.require_fit_store(params.member).await?;
         let change = MembershipChange::Promote {
-            member: asked.member,
-            replaces: Some(asked.replaces).filter(|member| *member != 0),
-            disk_lost: asked.disk_lost,
+            member: params.member,
+            replaces: Some(params.replaces).filter(|member| *member != 0),
+            disk_lost: params.disk_lost,
         };
-        self.change_group(&caller, &asked.request_id, change)
+        self.change_group(&caller, &params.request_id, change)
             .await?;
         Ok(Response::new(v1::PromoteMemberResponse {}))
     }
@@ -395,18 +396,18 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .remove_member(self.forwarded_request(asked, &caller)?)
+                .remove_member(self.forwarded_request(params, &caller)?)
                 .await;
         }
         let change = MembershipChange::Remove {
-            member: asked.member,
-            disk_lost: asked.disk_lost,
+            member: params.member,
+            disk_lost: params.disk_lost,
         };
-        self.change_group(&caller, &asked.request_id, change)
+        self.change_group(&caller, &params.request_id, change)
             .await?;
         Ok(Response::new(v1::RemoveMemberResponse {}))
     }
@@ -417,18 +418,20 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::TransferLeadershipResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
             let mut leader = OperatorClient::new(leader);
             return leader
-                .transfer_leadership(self.forwarded_request(asked, &caller)?)
+                .transfer_leadership(self.forwarded_request(params, &caller)?)
                 .await;
         }
-        let to = Some(asked.member).filter(|member| *member != 0);
+        let to = Some(params.member).filter(|member| *member != 0);
         if let Some(to) = to {
             self.require_fit_heir(to)?;
         }
-        let leader = self.transfer_leader(&caller, &asked.request_id, to).await?;
+        let leader = self
+            .transfer_leader(&caller, &params.request_id, to)
+            .await?;
         Ok(Response::new(v1::TransferLeadershipResponse { leader }))
     }
 
@@ -436,15 +439,15 @@ impl Operator for ApiService {
         &self,
         request: tonic::Request<v1::InitFarmRequest>,
     ) -> Result<Response<v1::Identity>, Status> {
-        let asked = request.into_inner();
-        self.check_bootstrap_secret(&asked.bootstrap)?;
-        check_hash("admin_hash", &asked.admin_hash)?;
-        check_hash("worker_hash", &asked.worker_hash)?;
+        let params = request.into_inner();
+        self.check_bootstrap_secret(&params.bootstrap)?;
+        check_hash("admin_hash", &params.admin_hash)?;
+        check_hash("worker_hash", &params.worker_hash)?;
         self.check_shared_store().await?;
         let command = Command::InitFarm {
-            name: asked.name,
-            admin: asked.admin_hash,
-            worker: asked.worker_hash,
+            name: params.name,
+            admin: params.admin_hash,
+            worker: params.worker_hash,
         };
         let id = Some(random::request_id());
         let farm = ApiCaller::of(Principal::farm(), Secret::new(String::new()));
@@ -637,13 +640,13 @@ impl Operator for ApiService {
     ) -> Result<Response<v1::AcceptStoreResponse>, Status> {
         let caller = caller(&request)?;
         caller.may(AccessVerb::Manage, None)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         if let Some(leader) = self.leader_channel(&caller)? {
-            let asked = self.forwarded_request(asked, &caller)?;
-            return OperatorClient::new(leader).accept_store(asked).await;
+            let params = self.forwarded_request(params, &caller)?;
+            return OperatorClient::new(leader).accept_store(params).await;
         }
-        let id = request_id(&asked.request_id)?;
-        let accepted = self.accept_folders(&caller, id, asked.take_over);
+        let id = request_id(&params.request_id)?;
+        let accepted = self.accept_folders(&caller, id, params.take_over);
         accepted.await.map(Response::new)
     }
 }
@@ -704,8 +707,8 @@ fn check_hash(field: &str, hash: &str) -> Result<(), Status> {
 }
 
 impl ApiService {
-    fn check_bootstrap_secret(&self, shown: &str) -> Result<(), Status> {
-        if self.peer_token.matches(shown.as_bytes()) {
+    fn check_bootstrap_secret(&self, presented_secret: &str) -> Result<(), Status> {
+        if self.peer_token.matches(presented_secret.as_bytes()) {
             return Ok(());
         }
         let message = "the bootstrap secret does not match this member's configuration";

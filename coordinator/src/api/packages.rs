@@ -47,20 +47,20 @@ impl ApiService {
     pub(super) async fn find_package_on_leader(
         &self,
         caller: &ApiCaller,
-        asked: &v1::FindInstancesRequest,
+        request: &v1::FindInstancesRequest,
     ) -> Result<v1::FindInstancesResponse, Status> {
-        let query = PackageQuery::parse(&asked.package);
+        let query = PackageQuery::parse(&request.package);
         let query = query.map_err(|why| status::invalid("package", why))?;
         let view = self.farm.read().await?;
         let (mut running, unseen) = self.visible_instances(&view, caller);
-        if !asked.version.is_empty() {
-            let version = sharing::find_readable(&view, &asked.version, caller)?;
+        if !request.version.is_empty() {
+            let version = sharing::find_readable(&view, &request.version, caller)?;
             let family = view.descendants(&version.version);
             running.retain(|version, _| family.contains(version));
         }
-        let mut found = v1::FindInstancesResponse {
+        let mut response = v1::FindInstancesResponse {
             unseen,
-            package: asked.package.clone(),
+            package: request.package.clone(),
             ..v1::FindInstancesResponse::default()
         };
         let mut affected: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -72,18 +72,18 @@ impl ApiService {
                 None => Vec::new(),
             };
             if list.iter().all(|package| package.ecosystem.is_none()) {
-                found.unlisted.push(version.to_string());
+                response.unlisted.push(version.to_string());
             }
             for mut package in list.into_iter().filter(|one| query.matches(one)) {
                 package.locations.truncate(LOCATIONS_MAX);
                 for (fleet, instances) in &fleets {
                     let names = affected.entry(fleet.clone()).or_default();
                     names.extend(instances.iter().cloned());
-                    if found.packages.len() == USES_MAX {
-                        found.truncated = true;
+                    if response.packages.len() == USES_MAX {
+                        response.truncated = true;
                         continue;
                     }
-                    found.packages.push(v1::PackageUse {
+                    response.packages.push(v1::PackageUse {
                         fleet: fleet.clone(),
                         version: version.to_string(),
                         instances: instances.clone(),
@@ -92,15 +92,15 @@ impl ApiService {
                 }
             }
         }
-        found.packages.sort_by(|a, b| a.fleet.cmp(&b.fleet));
+        response.packages.sort_by(|a, b| a.fleet.cmp(&b.fleet));
         for (fleet, instances) in affected {
-            found.fleets.push(v1::AffectedFleet {
+            response.fleets.push(v1::AffectedFleet {
                 fleet,
                 instances: instances.into_iter().collect(),
                 ..v1::AffectedFleet::default()
             });
         }
-        Ok(found)
+        Ok(response)
     }
 
     /// What the caller's fleets run or would start, and which of them are not observed.
@@ -114,17 +114,20 @@ impl ApiService {
             if !caller.can_view(&fleet.spec.team) {
                 continue;
             }
-            let seen = self.live_state.observation(name);
-            let seen = seen.filter(|seen| seen.error.is_none());
-            if seen.is_none() && fleet.total() > 0 {
+            let observation = self.live_state.observation(name);
+            let observation = observation.filter(|observation| observation.error.is_none());
+            if observation.is_none() && fleet.total() > 0 {
                 unseen.push(name.to_string());
             }
-            let target = fleet.target.as_ref().filter(|_| seen.is_none());
+            let target = fleet.target.as_ref().filter(|_| observation.is_none());
             for version in fleet.good.iter().chain(target.map(|one| &one.version)) {
                 let fleets = running.entry(version.clone()).or_default();
                 fleets.entry(name.to_string()).or_default();
             }
-            for instance in seen.iter().flat_map(|seen| &seen.instances) {
+            for instance in observation
+                .iter()
+                .flat_map(|observation| &observation.instances)
+            {
                 if let Some(version) = &instance.version {
                     let fleets = running.entry(version.clone()).or_default();
                     let instances = fleets.entry(name.to_string()).or_default();

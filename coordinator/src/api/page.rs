@@ -32,10 +32,10 @@ fn filter(of: &impl Serialize) -> ListFilter {
 }
 
 /// The page size, after applying the default and the maximum.
-pub(super) fn size(asked: u32, usual: usize, most: usize) -> usize {
-    match usize::try_from(asked).unwrap_or(most) {
+pub(super) fn size(requested_size: u32, usual: usize, most: usize) -> usize {
+    match usize::try_from(requested_size).unwrap_or(most) {
         0 => usual,
-        asked => asked.min(most),
+        requested_size => requested_size.min(most),
     }
 }
 

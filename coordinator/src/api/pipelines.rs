@@ -16,22 +16,22 @@ impl ApiService {
     pub(super) async fn pipelines(
         &self,
         caller: ApiCaller,
-        asked: &v1::ListPipelinesRequest,
+        request: &v1::ListPipelinesRequest,
     ) -> Result<v1::ListPipelinesResponse, Status> {
-        let team = self.optional_team(&caller, &asked.team)?;
+        let team = self.optional_team(&caller, &request.team)?;
         if let Some(team) = &team {
             caller.may(AccessVerb::View, Some(team))?;
         }
         let view = self.read_ledger(&caller).await?.view;
         let api = self.clone();
-        let listed = self.blocking("list-pipelines", move || {
+        let listing = self.blocking("list-pipelines", move || {
             let reader = api.status_reader(&view);
             let is_wanted =
                 |of: &TeamName| team.as_ref().is_none_or(|team| team == of) && caller.can_view(of);
             api.archive
                 .pipelines(&view, is_wanted, |run| reader.run(run))
         });
-        let pipelines = listed.await??.into_iter();
+        let pipelines = listing.await??.into_iter();
         Ok(v1::ListPipelinesResponse {
             pipelines: pipelines.map(pipeline_to_proto).collect(),
         })

@@ -19,18 +19,18 @@ impl ApiService {
     pub(super) async fn with_placement_waits(
         &self,
         view: &Ledger,
-        mut listed: v1::ListRunsResponse,
-        asked: v1::ListRunsRequest,
+        mut response: v1::ListRunsResponse,
+        params: v1::ListRunsRequest,
         caller: &ApiCaller,
     ) -> v1::ListRunsResponse {
         let has_placed_task = |run: &v1::Run| placed_tasks(view, run).next().is_some();
-        if !listed.runs.iter().any(has_placed_task) {
-            return listed;
+        if !response.runs.iter().any(has_placed_task) {
+            return response;
         }
         match self.leader_channel(caller) {
-            Ok(None) => self.add_placement_waits(view, &mut listed.runs),
+            Ok(None) => self.add_placement_waits(view, &mut response.runs),
             Ok(Some(leader)) if caller.patience == ReadConsistency::Linearizable => {
-                if let Ok(request) = self.forwarded_request(asked, caller)
+                if let Ok(request) = self.forwarded_request(params, caller)
                     && let Ok(answer) = RunsClient::new(leader).list_runs(request).await
                 {
                     return answer.into_inner();
@@ -38,7 +38,7 @@ impl ApiService {
             }
             Ok(Some(_)) | Err(_) => {}
         }
-        listed
+        response
     }
 
     fn add_placement_waits(&self, view: &Ledger, runs: &mut [v1::Run]) {

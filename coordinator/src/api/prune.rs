@@ -16,10 +16,10 @@ impl ApiService {
     pub(super) async fn prune(
         &self,
         caller: &ApiCaller,
-        asked: v1::PruneResourceRequest,
+        request: v1::PruneResourceRequest,
     ) -> Result<v1::DeleteResourceResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let target = read_target(&asked)?;
+        let id = request_id(&request.request_id)?;
+        let target = read_target(&request)?;
         let (kind, key) = (target.kind, &target.key);
         caller.aim_at(&kind.as_str().to_lowercase(), key, &target.team);
         let view = self.farm.read().await?;
@@ -32,7 +32,7 @@ impl ApiService {
             }
         }
         let command = Command::PruneResource(target);
-        if asked.validate_only {
+        if request.validate_only {
             check_version(&view, &command)?;
             checked.map_err(|rejection| status::rejected(&rejection))?;
             return Ok(response);
@@ -44,11 +44,11 @@ impl ApiService {
     }
 }
 
-pub(super) fn read_target(asked: &v1::PruneResourceRequest) -> Result<PruneTarget, Status> {
+pub(super) fn read_target(request: &v1::PruneResourceRequest) -> Result<PruneTarget, Status> {
     Ok(PruneTarget {
-        kind: read_kind(&asked.kind)?,
-        key: asked.name.clone(),
-        team: parse("team", &asked.team)?,
-        revision: asked.revision,
+        kind: read_kind(&request.kind)?,
+        key: request.name.clone(),
+        team: parse("team", &request.team)?,
+        revision: request.revision,
     })
 }

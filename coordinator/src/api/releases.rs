@@ -16,10 +16,10 @@ use super::{ApiService, status};
 /// The fleet as it would be after the apply, if that starts or queues a rollout of its settings.
 pub(super) fn fleet_to_roll_out(
     view: &Ledger,
-    wanted: &Resource,
+    desired_resource: &Resource,
     hold: bool,
 ) -> Option<FleetRecord> {
-    match wanted {
+    match desired_resource {
         Resource::Fleet(spec) if !hold => view.fleet_with_new_settings(spec),
         _ => None,
     }
@@ -47,8 +47,8 @@ impl ApiService {
         request: &RolloutRequest,
     ) -> Option<v1::RolloutPlan> {
         let name = &fleet.spec.name;
-        let seen = self.live_state.observation(name);
-        let seen = seen.filter(|seen| seen.error.is_none())?;
+        let observation = self.live_state.observation(name);
+        let observation = observation.filter(|observation| observation.error.is_none())?;
         let settings = view.choose_settings(fleet, request).ok()?.summary;
         let mut preview = fleet.previewing(request);
         // Applying a set that scales keeps its current size.
@@ -60,12 +60,18 @@ impl ApiService {
                 set.count = current.count.clamp(reach.least, reach.most);
             }
         }
-        let plan = forecast(&preview, &seen, &settings.to.of(&request.version), false).ok()?;
+        let plan = forecast(
+            &preview,
+            &observation,
+            &settings.to.of(&request.version),
+            false,
+        )
+        .ok()?;
         let plan = plan.with_hooks(view.hooks_for(fleet, request, &settings));
         let frozen = view
             .frozen(name)
             .map(|frozen| format!("it will wait while the fleet is frozen {frozen}"));
-        let findings = seen.findings.iter().map(ToString::to_string);
+        let findings = observation.findings.iter().map(ToString::to_string);
         let warnings = frozen.into_iter().chain(findings).collect();
         let plan = plan_to_proto(plan, None, String::new(), warnings, Vec::new());
         Some(with_settings(plan, &settings))
@@ -90,10 +96,14 @@ fn refusal(view: &Ledger, fleet: &FleetRecord, rejection: &CommandRejection) -> 
 }
 
 /// One obstacle as it is, or several with a line for each.
-pub(super) fn list_obstacles(found: &[String]) -> String {
-    match found {
-        [] | [_] => found.concat(),
-        _ => format!("{} obstacles:\n- {}", found.len(), found.join("\n- ")),
+pub(super) fn list_obstacles(obstacles: &[String]) -> String {
+    match obstacles {
+        [] | [_] => obstacles.concat(),
+        _ => format!(
+            "{} obstacles:\n- {}",
+            obstacles.len(),
+            obstacles.join("\n- ")
+        ),
     }
 }
 
@@ -111,14 +121,19 @@ pub(super) fn with_settings(
 }
 
 /// Says what becomes of declared settings that do not roll out now.
-pub(super) fn settings_notes(view: &Ledger, wanted: &Resource, hold: bool) -> Vec<String> {
-    let Resource::Fleet(spec) = wanted else {
+pub(super) fn settings_notes(
+    view: &Ledger,
+    desired_resource: &Resource,
+    hold: bool,
+) -> Vec<String> {
+    let Resource::Fleet(spec) = desired_resource else {
         return Vec::new();
     };
     let name = &spec.name;
     let stored = view.fleets().get(name);
-    let named = spec.settings.secrets().into_iter();
-    let unset = named.filter(|secret| stored.is_none_or(|fleet| fleet.secret(secret).is_none()));
+    let secret_names = spec.settings.secrets().into_iter();
+    let unset =
+        secret_names.filter(|secret| stored.is_none_or(|fleet| fleet.secret(secret).is_none()));
     let mut notes: Vec<String> = unset
         .map(|secret| {
             format!(

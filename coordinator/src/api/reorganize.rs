@@ -83,39 +83,39 @@ impl ApiService {
     pub(super) async fn give_team_name(
         &self,
         caller: &ApiCaller,
-        asked: &v1::RenameTeamRequest,
+        request: &v1::RenameTeamRequest,
     ) -> Result<v1::Reorganized, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let change = Reorganization::Rename {
-            team: parse("team", &asked.team)?,
-            to: parse("new_name", &asked.new_name)?,
+            team: parse("team", &request.team)?,
+            to: parse("new_name", &request.new_name)?,
         };
-        self.reorganize(caller, id, change, asked.validate_only)
+        self.reorganize(caller, id, change, request.validate_only)
             .await
     }
 
     pub(super) async fn move_to_team(
         &self,
         caller: &ApiCaller,
-        asked: &v1::MoveResourceRequest,
+        request: &v1::MoveResourceRequest,
     ) -> Result<v1::Reorganized, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let mut kinds = MOVABLE.into_iter();
-        let kind = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(&asked.kind));
+        let kind = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(&request.kind));
         let kind =
             kind.ok_or_else(|| status::invalid("kind", "one of Repository, Image, Fleet"))?;
-        scoped::check_scoped(&asked.name)
+        scoped::check_scoped(&request.name)
             .map_err(|why| status::invalid("name", why.to_string()))?;
-        let to = parse("to_team", &asked.to_team)?;
+        let to = parse("to_team", &request.to_team)?;
         let view = self.farm.read().await?;
-        let name = caller.qualify(&view, kind, &asked.name);
+        let name = caller.qualify(&view, kind, &request.name);
         let key = view.resolve_name(kind, &caller.principal, None, &name);
         let key = key.map_err(WriteError::Rejected)?;
         drop(view);
         let change = Reorganization::Move { kind, key, to };
-        self.reorganize(caller, id, change, asked.validate_only)
+        self.reorganize(caller, id, change, request.validate_only)
             .await
     }
 

@@ -18,24 +18,28 @@ impl ApiService {
     pub(super) async fn resource_refusals(
         &self,
         caller: &ApiCaller,
-        asked: v1::TryResourcesRequest,
+        request: v1::TryResourcesRequest,
     ) -> Result<Vec<String>, Status> {
         let view = self.farm.read().await?;
         let mut names: Vec<String> = Vec::new();
         let mut commands: Vec<Command> = Vec::new();
-        for document in &asked.documents {
-            let mut wanted = resources::read(document)?;
-            reorganize::follow_in_file(&view, caller, &mut wanted);
-            caller.may(AccessVerb::Manage, Some(wanted.team()))?;
-            names.push(format!("{} {}", wanted.kind().as_str(), wanted.name()));
-            let is_held = asked.hold && wanted.kind() == ResourceKind::Fleet;
-            let (resource, expected) = (Box::new(wanted), None);
+        for document in &request.documents {
+            let mut desired_resource = resources::read(document)?;
+            reorganize::follow_in_file(&view, caller, &mut desired_resource);
+            caller.may(AccessVerb::Manage, Some(desired_resource.team()))?;
+            names.push(format!(
+                "{} {}",
+                desired_resource.kind().as_str(),
+                desired_resource.name()
+            ));
+            let is_held = request.hold && desired_resource.kind() == ResourceKind::Fleet;
+            let (resource, expected) = (Box::new(desired_resource), None);
             commands.push(match is_held {
                 true => Command::ApplyHeld { resource, expected },
                 false => Command::ApplyResource { resource, expected },
             });
         }
-        for deletion in &asked.deletions {
+        for deletion in &request.deletions {
             let target = prune::read_target(deletion)?;
             caller.may(AccessVerb::Manage, Some(&target.team))?;
             names.push(format!("{} {}", target.kind.as_str(), target.key));

@@ -41,30 +41,30 @@ impl Resources for ApiService {
         request: tonic::Request<v1::ApplyResourceRequest>,
     ) -> Result<Response<v1::ApplyResourceResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let mut wanted = read(&asked.document)?;
-        let renamed = reorganize::follow_in_file(&self.farm.view(), &caller, &mut wanted);
-        let word = wanted.kind().as_str().to_lowercase();
-        caller.aim_at(&word, wanted.name(), wanted.team());
-        let is_team = wanted.kind() == ResourceKind::Team;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let mut desired_resource = read(&params.document)?;
+        let renamed = reorganize::follow_in_file(&self.farm.view(), &caller, &mut desired_resource);
+        let word = desired_resource.kind().as_str().to_lowercase();
+        caller.aim_at(&word, desired_resource.name(), desired_resource.team());
+        let is_team = desired_resource.kind() == ResourceKind::Team;
         if !is_team {
-            caller.may(AccessVerb::Manage, Some(wanted.team()))?;
+            caller.may(AccessVerb::Manage, Some(desired_resource.team()))?;
         }
         // A negative revision matches any.
-        let expected = u64::try_from(asked.expected_revision).ok();
+        let expected = u64::try_from(params.expected_revision).ok();
         let view = self.farm.read().await?;
         // The command keeps the names as written: the ledger chooses the keys when it applies it.
-        let resource = Box::new(wanted.clone());
-        view.resolve_resource(&mut wanted);
-        if let Resource::Team(spec) = &wanted {
+        let resource = Box::new(desired_resource.clone());
+        view.resolve_resource(&mut desired_resource);
+        if let Resource::Team(spec) = &desired_resource {
             // The ledger decides again, on the state that the command meets.
             let allowed = view.check_team_change(&caller.principal, spec);
             allowed.map_err(|rejection| status::rejected(&rejection))?;
         }
-        let (kind, name) = (wanted.kind(), wanted.name().to_owned());
+        let (kind, name) = (desired_resource.kind(), desired_resource.name().to_owned());
         let before = stored(&view, kind, &name);
-        if let Some(refusal) = view.moved_away(&wanted) {
+        if let Some(refusal) = view.moved_away(&desired_resource) {
             return Err(WriteError::Rejected(refusal).into());
         }
         // The diff would reveal another team's resource.
@@ -82,29 +82,33 @@ impl Resources for ApiService {
             Some((old, revision)) => (Some(old), *revision),
             None => (None, 0),
         };
-        if let Some(refusal) = view.boundary_violation(&caller.principal, &wanted) {
+        if let Some(refusal) = view.boundary_violation(&caller.principal, &desired_resource) {
             return Err(WriteError::Rejected(refusal).into());
         }
-        self.check_leftover(&caller, &view, &wanted).await?;
-        let changes = diff(old, &wanted).into_iter().map(change).collect();
+        self.check_leftover(&caller, &view, &desired_resource)
+            .await?;
+        let changes = diff(old, &desired_resource)
+            .into_iter()
+            .map(change)
+            .collect();
         let mut response = v1::ApplyResourceResponse {
             kind: kind.as_str().to_owned(),
             name: name.clone(),
             revision,
             created: before.is_none(),
             changes,
-            notes: notes(&view, &wanted),
-            departing: team_members::departing(&view, &wanted),
-            settings_notes: releases::settings_notes(&view, &wanted, asked.hold),
+            notes: notes(&view, &desired_resource),
+            departing: team_members::departing(&view, &desired_resource),
+            settings_notes: releases::settings_notes(&view, &desired_resource, params.hold),
             ..v1::ApplyResourceResponse::default()
         };
         response.notes.extend(renamed);
-        let rolling = releases::fleet_to_roll_out(&view, &wanted, asked.hold);
-        if asked.validate_only {
+        let rolling = releases::fleet_to_roll_out(&view, &desired_resource, params.hold);
+        if params.validate_only {
             if let Some(fleet) = &rolling {
                 // Only the leader knows the instances.
                 if let Some(leader) = self.leader_channel(&caller)? {
-                    let request = self.forwarded_request(asked, &caller)?;
+                    let request = self.forwarded_request(params, &caller)?;
                     return ResourcesClient::new(leader).apply_resource(request).await;
                 }
                 response.plan = self.plan_settings(&view, &caller, fleet)?;
@@ -112,18 +116,18 @@ impl Resources for ApiService {
             return Ok(Response::new(response));
         }
         let is_fleet = kind == ResourceKind::Fleet;
-        let command = match asked.hold && is_fleet && view.has(Feature::Releases) {
+        let command = match params.hold && is_fleet && view.has(Feature::Releases) {
             true => Command::ApplyHeld { resource, expected },
             false => Command::ApplyResource { resource, expected },
         };
-        let written = self.write(&caller, id, command).await?;
-        match written.answer {
+        let write_result = self.write(&caller, id, command).await?;
+        match write_result.answer {
             CommandReply::Revision(revision) => response.revision = revision,
             CommandReply::Unchanged => {}
             _ => return Err(request_id_reused()),
         }
         if rolling.is_some() {
-            let (view, id) = (self.farm.read().await?, RolloutId(written.seq));
+            let (view, id) = (self.farm.read().await?, RolloutId(write_result.seq));
             let last = view
                 .fleets()
                 .get(name.as_str())
@@ -171,22 +175,22 @@ impl Resources for ApiService {
         request: tonic::Request<v1::DeleteResourceRequest>,
     ) -> Result<Response<v1::DeleteResourceResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        if let Some(kind) = read_retained_kind(&asked.kind) {
-            self.release(&caller, id, kind, asked.name).await?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        if let Some(kind) = read_retained_kind(&params.kind) {
+            self.release(&caller, id, kind, params.name).await?;
             let leftovers = leftovers::of_release(&self.farm.view(), kind);
             return Ok(Response::new(v1::DeleteResourceResponse {
                 leftovers,
                 warnings: Vec::new(),
             }));
         }
-        let kind = read_kind(&asked.kind)?;
+        let kind = read_kind(&params.kind)?;
         let view = self.farm.read().await?;
         let name = match kind {
-            ResourceKind::Fleet => caller.qualify(&view, ScopedKind::Fleet, &asked.name),
-            ResourceKind::Repository => caller.qualify(&view, ScopedKind::Repository, &asked.name),
-            ResourceKind::Team => asked.name,
+            ResourceKind::Fleet => caller.qualify(&view, ScopedKind::Fleet, &params.name),
+            ResourceKind::Repository => caller.qualify(&view, ScopedKind::Repository, &params.name),
+            ResourceKind::Team => params.name,
         };
         let warnings = match kind {
             ResourceKind::Fleet => follower_warnings(&view, &caller, &name),
@@ -278,33 +282,33 @@ impl Resources for ApiService {
         request: tonic::Request<v1::SetSecretRequest>,
     ) -> Result<Response<v1::Secret>, Status> {
         let caller = caller(&request)?;
-        let mut asked = request.into_inner();
-        self.follow_rename(&caller, &mut asked.team);
-        if !asked.fleet.is_empty() {
-            return Ok(Response::new(self.set_fleet_secret(&caller, asked).await?));
+        let mut params = request.into_inner();
+        self.follow_rename(&caller, &mut params.team);
+        if !params.fleet.is_empty() {
+            return Ok(Response::new(self.set_fleet_secret(&caller, params).await?));
         }
-        let id = request_id(&asked.request_id)?;
-        let (team, name) = authorize_secret(&caller, &asked.team, &asked.name)?;
+        let id = request_id(&params.request_id)?;
+        let (team, name) = authorize_secret(&caller, &params.team, &params.name)?;
         if !self.farm.read().await?.teams().contains(&team) {
             return Err(status::not_found("team", team));
         }
-        let branches = match asked.branches {
+        let branches = match params.branches {
             None => None,
             Some(branches) => Some(read_branches(branches.patterns)?),
         };
-        let pipelines = asked.pipelines.map(|names| read_pipelines(&team, names));
+        let pipelines = params.pipelines.map(|names| read_pipelines(&team, names));
         let update = SecretUpdate {
             team: team.clone(),
             name: name.clone(),
-            value: Secret::new(asked.value.to_vec()),
+            value: Secret::new(params.value.to_vec()),
             branches,
             pipelines: pipelines.transpose()?,
-            pull_requests: asked.pull_requests.map(|rule| rule.allowed),
+            pull_requests: params.pull_requests.map(|rule| rule.allowed),
             origin: None,
         };
         let (command, prepared) = self.secrets.prepare(update).await?;
-        let written = self.write(&caller, id, command).await?;
-        self.secrets.finish(prepared, &written.answer).await?;
+        let write_result = self.write(&caller, id, command).await?;
+        self.secrets.finish(prepared, &write_result.answer).await?;
         let view = self.farm.read().await?;
         secret(&self.secrets, &view, &team, &name)
             .map(Response::new)
@@ -316,14 +320,14 @@ impl Resources for ApiService {
         request: tonic::Request<v1::DeleteSecretRequest>,
     ) -> Result<Response<v1::DeleteSecretResponse>, Status> {
         let caller = caller(&request)?;
-        let mut asked = request.into_inner();
-        self.follow_rename(&caller, &mut asked.team);
-        if !asked.fleet.is_empty() {
-            self.delete_fleet_secret(&caller, asked).await?;
+        let mut params = request.into_inner();
+        self.follow_rename(&caller, &mut params.team);
+        if !params.fleet.is_empty() {
+            self.delete_fleet_secret(&caller, params).await?;
             return Ok(Response::new(v1::DeleteSecretResponse {}));
         }
-        let id = request_id(&asked.request_id)?;
-        let (team, name) = authorize_secret(&caller, &asked.team, &asked.name)?;
+        let id = request_id(&params.request_id)?;
+        let (team, name) = authorize_secret(&caller, &params.team, &params.name)?;
         let command = Command::DeleteSecret {
             team: team.clone(),
             name: name.clone(),
@@ -357,14 +361,14 @@ impl Resources for ApiService {
         request: tonic::Request<v1::ListSecretsRequest>,
     ) -> Result<Response<v1::ListSecretsResponse>, Status> {
         let caller = caller(&request)?;
-        let mut asked = request.into_inner();
-        self.follow_rename(&caller, &mut asked.team);
-        if !asked.fleet.is_empty() {
+        let mut params = request.into_inner();
+        self.follow_rename(&caller, &mut params.team);
+        if !params.fleet.is_empty() {
             return Ok(Response::new(
-                self.list_fleet_secrets(&caller, &asked).await?,
+                self.list_fleet_secrets(&caller, &params).await?,
             ));
         }
-        let team: TeamName = parse("team", &asked.team)?;
+        let team: TeamName = parse("team", &params.team)?;
         caller.may(AccessVerb::View, Some(&team))?;
         let view = self.read_ledger(&caller).await?;
         let names = view.secrets().keys().filter(|(of, _)| *of == team);
@@ -427,8 +431,8 @@ impl ApiService {
             let fleet = view.fleets().get(key.as_str());
             fleet.is_some_and(|fleet| fleet.deleting)
         };
-        let gone = async { while is_deleting() && changes.changed().await.is_ok() {} };
-        let _ = timeout(&**self.farm.clock(), TEARDOWN_WAIT, gone).await;
+        let deletion = async { while is_deleting() && changes.changed().await.is_ok() {} };
+        let _ = timeout(&**self.farm.clock(), TEARDOWN_WAIT, deletion).await;
         Ok(())
     }
 
@@ -438,9 +442,9 @@ impl ApiService {
         &self,
         caller: &ApiCaller,
         view: &Ledger,
-        wanted: &Resource,
+        desired_resource: &Resource,
     ) -> Result<(), Status> {
-        let Resource::Repository(repository) = wanted else {
+        let Resource::Repository(repository) = desired_resource else {
             return Ok(());
         };
         // In the ledger, data always has an owner.
@@ -491,12 +495,12 @@ impl ApiService {
             self.farm.git_folder().check().await?;
         }
         let command = Command::ReleaseName { kind, name };
-        let written = self.write(caller, id, command).await?;
+        let write_result = self.write(caller, id, command).await?;
         // A repeated request must not move the repository of the name's next owner.
         let is_free = self.farm.read().await?.owner_of_hosted(&key).is_none();
         if is_folder && is_free {
             let folder = self.git_dir.clone();
-            let moving = move || git::folder::set_aside(&folder, &key, written.seq);
+            let moving = move || git::folder::set_aside(&folder, &key, write_result.seq);
             let moved = self
                 .farm
                 .git_folder()
@@ -518,14 +522,14 @@ fn read_retained_kind(text: &str) -> Option<RetainedKind> {
 }
 
 /// Notes on the parts of a change that do not take effect immediately.
-fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
-    let wanted = match wanted {
+fn notes(view: &Ledger, desired_resource: &Resource) -> Vec<String> {
+    let desired_resource = match desired_resource {
         Resource::Fleet(fleet) => fleet,
         Resource::Team(team) => return placement_note(view, team).into_iter().collect(),
         Resource::Repository(_) => return Vec::new(),
     };
-    let fleet = view.fleets().get(&wanted.name);
-    let later = fleet.and_then(|fleet| fleet.deferred_changes(wanted));
+    let fleet = view.fleets().get(&desired_resource.name);
+    let later = fleet.and_then(|fleet| fleet.deferred_changes(desired_resource));
     let older =
         |gate: &RolloutGate| matches!(gate, RolloutGate::Approval(approval) if !approval.by_others);
     let lenient = fleet.filter(|fleet| fleet.gates.iter().any(older));
@@ -535,24 +539,27 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
             fleet.spec.name
         )
     });
-    let is_open = wanted.workers.is_some() && view.reservation(&wanted.name.external()).is_none();
+    let is_open = desired_resource.workers.is_some()
+        && view
+            .reservation(&desired_resource.name.external())
+            .is_none();
     let open = (is_open && view.teams().len() > 1).then(|| {
-        let (name, team) = (&wanted.name, &wanted.team);
+        let (name, team) = (&desired_resource.name, &desired_resource.team);
         format!(
             "The VMs of fleet {name} run tasks for all teams, and the operators of team {team} \
              choose their image. To limit them: oast operator worker reserve {name} {team}"
         )
     });
-    let after = wanted
+    let after = desired_resource
         .rollout
         .as_ref()
         .and_then(|policy| policy.after.as_ref());
-    let missing = after.filter(|_| view.preceding_fleet(wanted).is_none());
+    let missing = after.filter(|_| view.preceding_fleet(desired_resource).is_none());
     let missing = missing.map(|after| {
         format!(
             "Fleet {} accepts no new version until its team has the fleet {}, which is listed in \
              `after`.",
-            wanted.name, after.fleet
+            desired_resource.name, after.fleet
         )
     });
     later
@@ -560,34 +567,34 @@ fn notes(view: &Ledger, wanted: &Resource) -> Vec<String> {
         .chain(lenient)
         .chain(open)
         .chain(missing)
-        .chain(first_rollout_note(view, wanted))
-        .chain(command_note(view, wanted))
-        .chain(source_notes(view, wanted))
+        .chain(first_rollout_note(view, desired_resource))
+        .chain(command_note(view, desired_resource))
+        .chain(source_notes(view, desired_resource))
         .collect()
 }
 
 /// Tells a fleet without a version how to get the one that its channel already has.
-fn first_rollout_note(view: &Ledger, wanted: &resource::FleetSpec) -> Option<String> {
-    let (name, image) = (&wanted.name, &wanted.channel.image);
+fn first_rollout_note(view: &Ledger, desired_spec: &resource::FleetSpec) -> Option<String> {
+    let (name, image) = (&desired_spec.name, &desired_spec.channel.image);
     let fleet = view.fleets().get(name);
     let has_one = fleet.is_some_and(|fleet| fleet.target.is_some() || fleet.requested.is_some());
     // Such a fleet gets its versions by promotion.
-    let follows = (wanted.rollout.as_ref()).is_some_and(|policy| policy.after.is_some());
+    let follows = (desired_spec.rollout.as_ref()).is_some_and(|policy| policy.after.is_some());
     if has_one || follows {
         return None;
     }
     let record = view.images().get(image);
-    let record = record.filter(|record| record.team == wanted.team)?;
-    let number = record.channels.get(&wanted.channel.channel)?;
+    let record = record.filter(|record| record.team == desired_spec.team)?;
+    let number = record.channels.get(&desired_spec.channel.channel)?;
     Some(format!(
         "Fleet {name} has no version yet. To roll out its channel's version: oast rollout start {name} {image}:{number}"
     ))
 }
 
 /// Names a hook or job that the fleet's current version cannot run. A later version may have it.
-fn command_note(view: &Ledger, wanted: &resource::FleetSpec) -> Option<String> {
-    let fleet = view.fleets().get(&wanted.name)?;
-    let problem = view.missing_command(wanted, &fleet.target.as_ref()?.version)?;
+fn command_note(view: &Ledger, desired_spec: &resource::FleetSpec) -> Option<String> {
+    let fleet = view.fleets().get(&desired_spec.name)?;
+    let problem = view.missing_command(desired_spec, &fleet.target.as_ref()?.version)?;
     Some(format!(
         "{problem}. The fleet accepts no new version without that command."
     ))
@@ -678,8 +685,11 @@ fn authorize_secret(
 fn read_branches(patterns: Vec<String>) -> Result<Vec<String>, Status> {
     let mut read = Vec::new();
     for text in &patterns {
-        let meant = rules::patterns(text, PatternSubject::Branches);
-        read.extend(meant.map_err(|why| status::invalid("branches", format!("`{text}` {why}")))?);
+        let branch_patterns = rules::patterns(text, PatternSubject::Branches);
+        read.extend(
+            branch_patterns
+                .map_err(|why| status::invalid("branches", format!("`{text}` {why}")))?,
+        );
     }
     Ok(read)
 }
@@ -711,10 +721,10 @@ pub(super) fn read_kind(text: &str) -> Result<ResourceKind, Status> {
         ResourceKind::Repository,
         ResourceKind::Team,
     ];
-    let found = kinds
+    let resource_kind = kinds
         .into_iter()
         .find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-    found.ok_or_else(|| status::invalid("kind", "one of Fleet, Repository, Team"))
+    resource_kind.ok_or_else(|| status::invalid("kind", "one of Fleet, Repository, Team"))
 }
 
 fn stored(ledger: &Ledger, kind: ResourceKind, name: &str) -> Option<(Resource, u64)> {
@@ -755,14 +765,14 @@ fn visible_resources(ledger: &Ledger, caller: &ApiCaller) -> Vec<(Resource, u64)
 fn change(change: resource::FieldChange) -> v1::FieldChange {
     // An empty field means that there is no value, and a setting may be empty.
     let is_setting = change.path.starts_with("spec.settings.");
-    let shown = |value: Option<Value>| match value {
+    let format_value = |value: Option<Value>| match value {
         Some(Value::String(text)) if is_setting && text.is_empty() => "\"\"".to_owned(),
         other => text(other),
     };
     v1::FieldChange {
         path: change.path,
-        before: shown(change.before),
-        after: shown(change.after),
+        before: format_value(change.before),
+        after: format_value(change.after),
     }
 }
 

@@ -15,22 +15,22 @@ impl ApiService {
     pub(super) async fn begin_restart(
         &self,
         caller: &ApiCaller,
-        asked: v1::RestartFleetRequest,
+        request: v1::RestartFleetRequest,
     ) -> Result<v1::Rollout, Status> {
-        let id = request_id(&asked.request_id)?;
-        let name: FleetName = parse("fleet", &asked.fleet)?;
-        let instances = asked.instances.iter();
+        let id = request_id(&request.request_id)?;
+        let name: FleetName = parse("fleet", &request.fleet)?;
+        let instances = request.instances.iter();
         let instances = instances.map(|name| parse("instances", name));
         let command = Command::RestartFleet {
             instances: instances.collect::<Result<_, Status>>()?,
-            reason: reason(asked.reason)?,
+            reason: reason(request.reason)?,
             fleet: {
                 let view = self.farm.read().await?;
                 find_fleet(&view, &name, caller)?.spec.name.clone()
             },
         };
-        let written = self.write(caller, id, command).await?;
-        let CommandReply::Rollout(Some(rollout)) = written.answer else {
+        let write_result = self.write(caller, id, command).await?;
+        let CommandReply::Rollout(Some(rollout)) = write_result.answer else {
             return Err(request_id_reused());
         };
         let record = self.rollout_record(rollout, caller).await?;

@@ -26,18 +26,18 @@ impl ApiService {
     pub(super) async fn revoke(
         &self,
         caller: &ApiCaller,
-        asked: v1::RevokeLayerRequest,
+        request: v1::RevokeLayerRequest,
     ) -> Result<v1::RevokeLayerResponse, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
-        let reason = reason(asked.reason)?;
+        let id = request_id(&request.request_id)?;
+        let reason = reason(request.reason)?;
         if reason.trim().is_empty() {
             let why = "give a reason for the revocation";
             return Err(status::invalid("reason", why));
         }
         let view = self.farm.read().await?;
-        let layer = find(&view, &asked.layer)?;
-        let named = describe(view.layers().iter().map(|(_, known)| known), layer);
+        let layer = find(&view, &request.layer)?;
+        let description = describe(view.layers().iter().map(|(_, known)| known), layer);
         let command = Command::RevokeLayer { layer, reason };
         let answer = match self.write(caller, id, command).await?.answer {
             CommandReply::Revoked {
@@ -48,7 +48,7 @@ impl ApiService {
                 layers,
                 versions: versions.iter().map(ToString::to_string).collect(),
                 runs: runs.iter().map(ToString::to_string).collect(),
-                ..named
+                ..description
             },
             CommandReply::Unchanged => v1::RevokeLayerResponse::default(),
             _ => return Err(request_id_reused()),
@@ -67,10 +67,10 @@ impl ApiService {
 /// The step and both names of the layer with this key or address.
 fn describe<'a>(
     mut layers: impl Iterator<Item = &'a CachedLayer>,
-    named: Digest,
+    digest: Digest,
 ) -> v1::RevokeLayerResponse {
-    let found = layers.find(|layer| layer.key == named || layer.manifest == named);
-    found.map_or_else(v1::RevokeLayerResponse::default, |layer| {
+    let layer_record = layers.find(|layer| layer.key == digest || layer.manifest == digest);
+    layer_record.map_or_else(v1::RevokeLayerResponse::default, |layer| {
         v1::RevokeLayerResponse {
             title: layer.title.clone(),
             key: layer.key.to_string(),
@@ -89,16 +89,16 @@ fn find(ledger: &Ledger, text: &str) -> Result<Digest, Status> {
         let why = format!("a layer's key or address, or at least {PREFIX_MIN} characters of it");
         return Err(status::invalid("layer", why));
     }
-    let known = ledger.layers().iter();
-    let known = known.flat_map(|(_, layer)| [layer.key, layer.manifest]);
+    let layer_digests = ledger.layers().iter();
+    let layer_digests = layer_digests.flat_map(|(_, layer)| [layer.key, layer.manifest]);
     let versions = ledger.versions().iter();
     let published = versions.flat_map(|(_, version)| version.image.source_layers().copied());
-    let named: BTreeSet<Digest> = known
+    let matches: BTreeSet<Digest> = layer_digests
         .chain(published)
         .chain(ledger.revoked().keys().copied())
         .filter(|digest| digest.to_string().starts_with(text))
         .collect();
-    match (named.len(), named.first()) {
+    match (matches.len(), matches.first()) {
         (1, Some(layer)) => Ok(*layer),
         (0, _) => Err(status::not_found("layer", text)),
         (count, _) => {

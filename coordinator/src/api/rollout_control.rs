@@ -27,15 +27,15 @@ impl ApiService {
     pub(super) async fn control_rollout(
         &self,
         caller: &ApiCaller,
-        asked: v1::SteerRolloutRequest,
+        request: v1::SteerRolloutRequest,
     ) -> Result<v1::Rollout, Status> {
-        let id = request_id(&asked.request_id)?;
-        let rollout = parse("rollout", &asked.rollout)?;
-        let Some(what) = RolloutControl::read(&asked.what) else {
-            let known = "one of pause, resume, promote, promote_all, approve, skip_hook";
-            return Err(status::invalid("what", known));
+        let id = request_id(&request.request_id)?;
+        let rollout = parse("rollout", &request.rollout)?;
+        let Some(what) = RolloutControl::read(&request.what) else {
+            let expected_values = "one of pause, resume, promote, promote_all, approve, skip_hook";
+            return Err(status::invalid("what", expected_values));
         };
-        let reason = reason(asked.reason)?;
+        let reason = reason(request.reason)?;
         self.rollout_record(rollout, caller).await?;
         let command = Command::SteerRollout {
             rollout,
@@ -51,15 +51,15 @@ impl ApiService {
     pub(super) async fn freeze_fleets(
         &self,
         caller: &ApiCaller,
-        asked: v1::FreezeRequest,
+        request: v1::FreezeRequest,
     ) -> Result<v1::FreezeResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let reason = reason(asked.reason)?;
-        if asked.frozen && reason.trim().is_empty() {
+        let id = request_id(&request.request_id)?;
+        let reason = reason(request.reason)?;
+        if request.frozen && reason.trim().is_empty() {
             let why = "give a reason for the freeze";
             return Err(status::invalid("reason", why));
         }
-        let fleet = match asked.fleet.as_str() {
+        let fleet = match request.fleet.as_str() {
             "" => None,
             name => {
                 let name: FleetName = parse("fleet", name)?;
@@ -69,10 +69,10 @@ impl ApiService {
         };
         let command = Command::Freeze {
             fleet,
-            reason: asked.frozen.then_some(reason),
+            reason: request.frozen.then_some(reason),
         };
-        let written = self.write(caller, id, command).await?;
-        let changed = written.answer != oast_model::ledger::CommandReply::Unchanged;
+        let write_result = self.write(caller, id, command).await?;
+        let changed = write_result.answer != oast_model::ledger::CommandReply::Unchanged;
         Ok(v1::FreezeResponse { changed })
     }
 
@@ -80,13 +80,13 @@ impl ApiService {
     pub(super) async fn check_policy(
         &self,
         caller: &ApiCaller,
-        asked: &v1::PlanRolloutRequest,
+        params: &v1::PlanRolloutRequest,
     ) -> Result<(), Status> {
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let (name, team) = (&fleet.spec.name, &fleet.spec.team);
-        let version = &images::find_in(&view, Some(team), &asked.version, caller)?.version;
+        let version = &images::find_in(&view, Some(team), &params.version, caller)?.version;
         let request = fleet.manual_request(version.clone(), &caller.principal.name);
         let (objection, until) =
             match view.policy_verdict(fleet, &request, self.farm.clock().wall()) {
@@ -109,13 +109,13 @@ impl ApiService {
     pub(super) async fn plan_on_leader(
         &self,
         caller: &ApiCaller,
-        asked: &v1::PlanRolloutRequest,
+        params: &v1::PlanRolloutRequest,
     ) -> Result<v1::RolloutPlan, Status> {
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.farm.read().await?;
         let fleet = find_fleet(&view, &name, caller)?;
         let (name, team) = (fleet.spec.name.clone(), Some(&fleet.spec.team));
-        let version = match asked.version.as_str() {
+        let version = match params.version.as_str() {
             "" => view.rollback_target(fleet).ok_or_else(|| {
                 let message =
                     format!("fleet `{name}` has no earlier stable version to roll back to");
@@ -123,20 +123,22 @@ impl ApiService {
             })?,
             text => images::find_in(&view, team, text, caller)?.version.clone(),
         };
-        let seen = self.live_state.observation(&name);
-        let seen = seen.filter(|seen| seen.error.is_none()).ok_or_else(|| {
-            let message = format!("the instances of fleet `{name}` are not being observed");
-            status::error(Code::Unavailable, "NOT_OBSERVED", message)
-        })?;
+        let observation = self.live_state.observation(&name);
+        let observation = observation
+            .filter(|observation| observation.error.is_none())
+            .ok_or_else(|| {
+                let message = format!("the instances of fleet `{name}` are not being observed");
+                status::error(Code::Unavailable, "NOT_OBSERVED", message)
+            })?;
         let now = self.farm.clock().wall();
-        let (by, is_rollback) = (&caller.principal.name, asked.version.is_empty());
-        let rotation = view.rotation_request(fleet, by).filter(|_| asked.rotation);
+        let (by, is_rollback) = (&caller.principal.name, params.version.is_empty());
+        let rotation = view.rotation_request(fleet, by).filter(|_| params.rotation);
         let mut request = match rotation {
             Some(rotation) => rotation,
-            None if asked.rotation => fleet.manual_request(version.clone(), by),
-            None => view.user_request(fleet, version.clone(), by, is_rollback, asked.again),
+            None if params.rotation => fleet.manual_request(version.clone(), by),
+            None => view.user_request(fleet, version.clone(), by, is_rollback, params.again),
         };
-        if asked.override_policy {
+        if params.override_policy {
             caller.may(AccessVerb::Override, team)?;
             request.overridden = Some(OperatorStamp {
                 by: caller.principal.name.clone(),
@@ -150,12 +152,13 @@ impl ApiService {
             Err(_) => RolloutSettings::keeping(fleet),
         };
         let back = fleet.is_way_back(&version, &settings, now);
-        let plan = forecast(&preview, &seen, &settings.to.of(&version), back).map_err(|why| {
-            let message = format!("this rollout could not finish: {why}");
-            status::error(Code::FailedPrecondition, "WRONG_STATE", message)
-        })?;
+        let plan =
+            forecast(&preview, &observation, &settings.to.of(&version), back).map_err(|why| {
+                let message = format!("this rollout could not finish: {why}");
+                status::error(Code::FailedPrecondition, "WRONG_STATE", message)
+            })?;
         let plan = plan.with_hooks(view.hooks_for(fleet, &request, &settings));
-        let wrong = check(&plan, &preview, &seen);
+        let wrong = check(&plan, &preview, &observation);
         if !wrong.is_empty() {
             // Never use a plan that violates the planner's own rules.
             let message = format!("the plan violates a rule: {}", wrong.join("; "));
@@ -163,30 +166,30 @@ impl ApiService {
         }
         let id = PlanId::of(&view, fleet, &version);
         // A rollback begins whatever the examination of the fleet found.
-        let is_rollback = back || asked.version.is_empty();
+        let is_rollback = back || params.version.is_empty();
         let before = match fleet.barred.contains(&version) {
             true => self.last_rolled_back(&name, &version).await?,
             false => None,
         };
         let blocker = match view.policy_verdict(fleet, &request, now) {
-            PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, asked.again),
+            PolicyVerdict::Admit => start_blocker(&view, fleet, &version, before, params.again),
             PolicyVerdict::Wait(wait) => match wait.until {
                 Some(until) => format!("{}; try again at {until}", wait.objection),
                 None => wait.objection.to_string(),
             },
             PolicyVerdict::Refuse(objection) => objection.to_string(),
         };
-        let mut found = view.release_obstacles(fleet, &request);
-        found.extend(Some(blocker).filter(|text| !text.is_empty()));
-        found.extend(obstacles(&seen).filter(|_| !is_rollback));
-        if found.is_empty() {
-            found.extend(shortage(&fleet.spec, &preview.strategy, &seen));
+        let mut all_obstacles = view.release_obstacles(fleet, &request);
+        all_obstacles.extend(Some(blocker).filter(|text| !text.is_empty()));
+        all_obstacles.extend(obstacles(&observation).filter(|_| !is_rollback));
+        if all_obstacles.is_empty() {
+            all_obstacles.extend(shortage(&fleet.spec, &preview.strategy, &observation));
         }
-        let problem = releases::list_obstacles(&found);
+        let problem = releases::list_obstacles(&all_obstacles);
         let mut warnings = view.rejection_warnings(&version, Some(fleet));
-        let findings = seen.findings.iter().map(ToString::to_string);
+        let findings = observation.findings.iter().map(ToString::to_string);
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
-        warnings.extend(early_deletions(&fleet.spec, &plan, &seen));
+        warnings.extend(early_deletions(&fleet.spec, &plan, &observation));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);
         let plan = plan_to_proto(plan, id, problem, warnings, routes);
@@ -199,7 +202,7 @@ impl ApiService {
         fleet: &FleetName,
         version: &VersionRef,
     ) -> Result<Option<RolloutId>, Status> {
-        let wanted = ArchiveQuery {
+        let query = ArchiveQuery {
             by: IndexSelector::Fleet(fleet.to_string()),
             before: None,
             since: None,
@@ -207,10 +210,10 @@ impl ApiService {
             limit: LOOKED_AT,
         };
         let (api, version) = (self.clone(), version.clone());
-        let found = self.blocking("find-rollout", move || {
+        let lookup = self.blocking("find-rollout", move || {
             // A rollout without a rollback target ends as failed, and also bars its version.
-            let back = |ended: &RolloutSummary| ended.phase != RolloutPhase::Succeeded;
-            let ids = api.archive.list(&wanted, back)?.ids;
+            let back = |summary: &RolloutSummary| summary.phase != RolloutPhase::Succeeded;
+            let ids = api.archive.list(&query, back)?.ids;
             for id in ids.into_iter().map(RolloutId) {
                 let record = api.archive.rollout(id)?;
                 if record.is_some_and(|record| record.rollout.to == version) {
@@ -219,7 +222,7 @@ impl ApiService {
             }
             Ok::<_, ArchiveError>(None)
         });
-        Ok(found.await??)
+        Ok(lookup.await??)
     }
 }
 
@@ -313,18 +316,18 @@ pub(super) fn begin_command(
     view: &Ledger,
     fleet: &FleetRecord,
     version: Option<VersionRef>,
-    asked: &v1::BeginRolloutRequest,
+    request: &v1::BeginRolloutRequest,
 ) -> Result<Command, Status> {
-    let plan = match asked.plan.as_str() {
+    let plan = match request.plan.as_str() {
         "" => None,
         text => Some(parse("plan", text)?),
     };
-    let override_reason = Some(reason(asked.override_reason.clone())?);
-    let mut reason = reason(asked.reason.clone())?;
+    let override_reason = Some(reason(request.override_reason.clone())?);
+    let mut reason = reason(request.reason.clone())?;
     // A rollback must also work during an upgrade.
     if !view.has(Feature::ImmediateRollbacks) {
         let target = version.clone().or_else(|| view.rollback_target(fleet));
-        let target = target.filter(|_| asked.rollback || version.is_none());
+        let target = target.filter(|_| request.rollback || version.is_none());
         if let Some(rollout) = target.and_then(|to| view.rollout_to_abort(fleet, &to)) {
             return Ok(Command::AbortRollout {
                 rollout,
@@ -338,10 +341,10 @@ pub(super) fn begin_command(
         fleet: fleet.spec.name.clone(),
         version,
         by_hand: ByHand {
-            again: asked.again,
+            again: request.again,
             plan,
             requested: false,
-            rollback: asked.rollback && view.has(Feature::ExplicitRollbacks),
+            rollback: request.rollback && view.has(Feature::ExplicitRollbacks),
             reason,
             override_reason: override_reason.filter(|why| !why.is_empty()),
         },

@@ -27,9 +27,9 @@ impl ApiService {
     pub(super) async fn rollout_overview(
         &self,
         caller: &ApiCaller,
-        asked: v1::GetRolloutOverviewRequest,
+        request: v1::GetRolloutOverviewRequest,
     ) -> Result<v1::RolloutOverview, Status> {
-        let id: RolloutId = parse("rollout", &asked.rollout)?;
+        let id: RolloutId = parse("rollout", &request.rollout)?;
         let view = self.read_ledger(caller).await?.view;
         let rollout = self.visible_rollout(&view, id, caller)?.rollout;
         let is_open = rollout.ended_at.is_none();
@@ -38,15 +38,16 @@ impl ApiService {
             && caller.patience == ReadConsistency::Linearizable
             && let Ok(Some(leader)) = self.leader_channel(caller)
         {
-            let passed = self.forwarded_request(asked, caller)?;
+            let passed = self.forwarded_request(request, caller)?;
             if let Ok(answer) = FleetsClient::new(leader).get_rollout_overview(passed).await {
                 return Ok(answer.into_inner());
             }
         }
         let fleet = view.fleets().get(&rollout.fleet).filter(|_| is_open);
-        let seen = fleet.and_then(|_| self.live_state.observation(&rollout.fleet));
-        let remaining = fleet.zip(seen.as_ref());
-        let remaining = remaining.and_then(|(fleet, seen)| remaining_work(fleet, &rollout, seen));
+        let observation = fleet.and_then(|_| self.live_state.observation(&rollout.fleet));
+        let remaining = fleet.zip(observation.as_ref());
+        let remaining =
+            remaining.and_then(|(fleet, observation)| remaining_work(fleet, &rollout, observation));
         let wait = fleet.and_then(|_| self.status_reader(&view).wait(&rollout));
         let new = visible_version(&view, caller, &rollout.to);
         let old = rollout.from.as_ref();
@@ -70,7 +71,7 @@ impl ApiService {
             None => None,
         };
         let can_return = old.is_none_or(|old| old.revoked.is_none());
-        let charts = gate_charts(&rollout, seen.as_ref());
+        let charts = gate_charts(&rollout, observation.as_ref());
         Ok(v1::RolloutOverview {
             commit: new.map(|new| self.commit_of(&view, caller, new)),
             changes,

@@ -25,8 +25,12 @@ const FULL_DIGITS: [usize; 2] = [40, 64];
 const TAGS_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The origin that a submission names. A tag's lacks its commit until [`ApiService::resolve_tag`].
-pub(super) fn of(view: &Ledger, spec: &RepositorySpec, named: &str) -> Result<RunOrigin, Status> {
-    if let Some(tag) = named.strip_prefix(TAG_PREFIX) {
+pub(super) fn of(
+    view: &Ledger,
+    spec: &RepositorySpec,
+    ref_name: &str,
+) -> Result<RunOrigin, Status> {
+    if let Some(tag) = ref_name.strip_prefix(TAG_PREFIX) {
         let head = RefHead {
             commit: String::new(),
             reference: RunRef::Tag {
@@ -36,7 +40,7 @@ pub(super) fn of(view: &Ledger, spec: &RepositorySpec, named: &str) -> Result<Ru
         };
         return Ok(head.origin(spec, None));
     }
-    match (named.strip_prefix(COMMIT_PREFIX), named) {
+    match (ref_name.strip_prefix(COMMIT_PREFIX), ref_name) {
         (Some(digits), _) => of_commit(view, spec, &digits.to_ascii_lowercase()),
         (None, "") => of_branch(
             view,
@@ -49,7 +53,7 @@ pub(super) fn of(view: &Ledger, spec: &RepositorySpec, named: &str) -> Result<Ru
 
 fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOrigin, Status> {
     let name = &spec.name;
-    let Some(seen) = view.refs().get(&(name.clone(), branch.to_owned())) else {
+    let Some(ref_state) = view.refs().get(&(name.clone(), branch.to_owned())) else {
         let message = format!(
             "branch `{branch}` of repository `{name}` was deleted or never seen: push to it or wait for the next poll"
         );
@@ -62,7 +66,7 @@ fn of_branch(view: &Ledger, spec: &RepositorySpec, branch: &str) -> Result<RunOr
     Ok(RunOrigin::Git {
         url: spec.url.clone(),
         branch: branch.to_owned(),
-        commit: seen.commit.clone(),
+        commit: ref_state.commit.clone(),
         before: None,
         credentials: spec.fetch_secret(),
         reference: RunRef::Branch,
@@ -118,10 +122,10 @@ impl ApiService {
             let message = format!("list the tags of repository `{name}`: {why}");
             status::error(Code::FailedPrecondition, "WRONG_STATE", message)
         })?;
-        let found = tags.remove(tag);
-        let found = found.ok_or_else(|| status::not_found("tag", tag))?;
+        let tag_target = tags.remove(tag);
+        let tag_target = tag_target.ok_or_else(|| status::not_found("tag", tag))?;
         if let RunOrigin::Git { commit, .. } = &mut submit.origin {
-            *commit = found;
+            *commit = tag_target;
         }
         Ok(())
     }

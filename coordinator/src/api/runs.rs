@@ -100,18 +100,18 @@ impl Runs for ApiService {
         request: tonic::Request<v1::ListRunsRequest>,
     ) -> Result<Response<v1::ListRunsResponse>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let (view, listed) = self.list_runs_locally(&caller, asked.clone()).await?;
-        let listed = self.with_placement_waits(&view, listed, asked, &caller);
-        Ok(Response::new(listed.await))
+        let params = request.into_inner();
+        let (view, response) = self.list_runs_locally(&caller, params.clone()).await?;
+        let response = self.with_placement_waits(&view, response, params, &caller);
+        Ok(Response::new(response.await))
     }
 
     async fn list_pipelines(
         &self,
         request: tonic::Request<v1::ListPipelinesRequest>,
     ) -> Result<Response<v1::ListPipelinesResponse>, Status> {
-        let listed = self.pipelines(caller(&request)?, request.get_ref()).await?;
-        Ok(Response::new(listed))
+        let response = self.pipelines(caller(&request)?, request.get_ref()).await?;
+        Ok(Response::new(response))
     }
 
     async fn permit_run(
@@ -119,14 +119,17 @@ impl Runs for ApiService {
         request: tonic::Request<v1::PermitRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let run: RunId = parse("run", &asked.run)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let run: RunId = parse("run", &params.run)?;
         let view = self.farm.read().await?;
-        let found = self.visible_run(&view, run, &caller)?.run;
-        caller.may_on_record(&view, AccessVerb::Run, &found.team, run.0)?;
-        if found.ended() {
-            let reason = found.reason.map(|it| it.to_string()).unwrap_or_default();
+        let run_record = self.visible_run(&view, run, &caller)?.run;
+        caller.may_on_record(&view, AccessVerb::Run, &run_record.team, run.0)?;
+        if run_record.ended() {
+            let reason = run_record
+                .reason
+                .map(|it| it.to_string())
+                .unwrap_or_default();
             let message = format!("run {run} has already ended: {reason}");
             return Err(status::error(
                 Code::FailedPrecondition,
@@ -134,7 +137,7 @@ impl Runs for ApiService {
                 message,
             ));
         }
-        if found.awaits_permission() {
+        if run_record.awaits_permission() {
             self.write(&caller, id, Command::PermitRun { run }).await?;
         }
         Ok(Response::new(self.run_now(run, &caller).await?))
@@ -145,10 +148,10 @@ impl Runs for ApiService {
         request: tonic::Request<v1::CancelRunRequest>,
     ) -> Result<Response<v1::Run>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id = request_id(&asked.request_id)?;
-        let run = parse("run", &asked.run)?;
-        let reason = reason(asked.reason)?;
+        let params = request.into_inner();
+        let id = request_id(&params.request_id)?;
+        let run = parse("run", &params.run)?;
+        let reason = reason(params.reason)?;
         // Reveal its existence only to callers who may see it.
         self.run_record(run, &caller).await?;
         let command = Command::CancelRun { run, reason };
@@ -213,22 +216,22 @@ impl Runs for ApiService {
                 let mut waiting = None;
                 loop {
                     changes.mark_unchanged();
-                    let (found, queued) = api.run_in_local_view(id, &caller).await?;
+                    let (run_message, queued) = api.run_in_local_view(id, &caller).await?;
                     let why = match queued {
-                        true => reasons(&found),
+                        true => reasons(&run_message),
                         false => String::new(),
                     };
-                    let ended = found.ended;
+                    let is_ended = run_message.ended;
                     let other = waiting
                         .replace(why.clone())
                         .is_some_and(|before| before != why);
-                    if found.seq > sent || (found.seq == sent && other) {
-                        sent = found.seq;
-                        if sender.send(Ok(found)).await.is_err() {
+                    if run_message.seq > sent || (run_message.seq == sent && other) {
+                        sent = run_message.seq;
+                        if sender.send(Ok(run_message)).await.is_err() {
                             return Ok(());
                         }
                     }
-                    if ended {
+                    if is_ended {
                         return Ok(());
                     }
                     tokio::select! {
@@ -247,11 +250,11 @@ impl Runs for ApiService {
         request: tonic::Request<v1::TailLogsRequest>,
     ) -> Result<Response<ResponseStream<v1::LogLines>>, Status> {
         let caller = caller(&request)?;
-        let asked = request.into_inner();
-        let id: RunId = parse("run", &asked.run)?;
+        let params = request.into_inner();
+        let id: RunId = parse("run", &params.run)?;
         self.run_record(id, &caller).await?;
-        let source = LogSource::Run(id, optional_name("task", &asked.task)?);
-        let tail = self.tail(&caller, source, &asked.after, asked.follow)?;
+        let source = LogSource::Run(id, optional_name("task", &params.task)?);
+        let tail = self.tail(&caller, source, &params.after, params.follow)?;
         Ok(Response::new(tail))
     }
 
@@ -292,13 +295,13 @@ impl ApiService {
             request_id,
             command,
         };
-        let written = self.farm.write_by(&request, caller.deadline).await;
-        if written.is_err()
+        let write_result = self.farm.write_by(&request, caller.deadline).await;
+        if write_result.is_err()
             && let Some((object, team)) = self.farm.view().object_of(&request.command)
         {
             *caller.target() = Some(CallTarget { object, team });
         }
-        written.map_err(|err| match request.request_id {
+        write_result.map_err(|err| match request.request_id {
             Some(id) => status::with_request_info(err.into(), &id, self.farm.handle().member()),
             None => err.into(),
         })
@@ -308,17 +311,17 @@ impl ApiService {
     pub(crate) async fn list_runs_locally(
         &self,
         caller: &ApiCaller,
-        mut asked: v1::ListRunsRequest,
+        mut request: v1::ListRunsRequest,
     ) -> Result<(FarmView, v1::ListRunsResponse), Status> {
-        self.follow_rename(caller, &mut asked.team);
-        let (kind, name) = (ScopedKind::Repository, &mut asked.repository);
-        caller.resolve_filter(&self.farm.view(), kind, &asked.team, name)?;
-        let filter = RunFilter::read(&asked)?;
+        self.follow_rename(caller, &mut request.team);
+        let (kind, name) = (ScopedKind::Repository, &mut request.repository);
+        caller.resolve_filter(&self.farm.view(), kind, &request.team, name)?;
+        let filter = RunFilter::read(&request)?;
         if let Some(team) = &filter.team {
             caller.may(AccessVerb::View, Some(team))?;
         }
-        let size = page::size(asked.page_size, page::PAGE, page::PAGE_MAX);
-        let page = PageRequest::read(&("runs", &filter), &asked.page_token, size)?;
+        let size = page::size(request.page_size, page::PAGE, page::PAGE_MAX);
+        let page = PageRequest::read(&("runs", &filter), &request.page_token, size)?;
         let look = self.read_ledger(caller).await?;
         let mut warnings = Vec::new();
         // A deleted team's runs stay in the history.
@@ -329,7 +332,7 @@ impl ApiService {
             warnings.push(format!("there is no team `{team}`; check the team filter"));
         }
         let (api, view, reader) = (self.clone(), look.view.clone(), caller.clone());
-        let listed = self.blocking("list-runs", move || {
+        let listing = self.blocking("list-runs", move || {
             api.runs_of(&look.view, &filter, &reader, &page)
                 .map(|(runs, next)| v1::ListRunsResponse {
                     runs,
@@ -338,7 +341,7 @@ impl ApiService {
                     warnings,
                 })
         });
-        Ok((view, listed.await??))
+        Ok((view, listing.await??))
     }
 
     /// One page of runs, and the position of the next one. Blocks.
@@ -358,22 +361,22 @@ impl ApiService {
         let mut ids: BTreeSet<RunId> = open.map(|(id, _)| *id).take(page.size + 1).collect();
         let mut stopped = None;
         if filter.may_have_ended() {
-            let wanted = ArchiveQuery {
+            let query = ArchiveQuery {
                 by: filter.index_selector(),
                 before: page.last.map(|id| id.0),
                 since: filter.since,
                 until: filter.until,
                 limit: page.size + 1,
             };
-            let found = self.archive.list_by_id(
-                &wanted,
+            let archive_page = self.archive.list_by_id(
+                &query,
                 caller.listed_teams(filter.team.as_ref()),
                 |id: Seq, run: &RunSummary| {
                     caller.can_view_record(view, &run.team, id) && filter.wants_summary(run)
                 },
             )?;
-            ids.extend(found.ids.into_iter().map(RunId));
-            stopped = found.stopped.map(RunId);
+            ids.extend(archive_page.ids.into_iter().map(RunId));
+            stopped = archive_page.stopped.map(RunId);
             // The scan has not covered ids below that position.
             ids.retain(|id| stopped.is_none_or(|stopped| *id >= stopped));
         }
@@ -470,12 +473,12 @@ impl ApiService {
         record: &RunRecord,
         scheduler: Option<&SchedulerContext<'_>>,
     ) -> v1::Run {
-        let mut told = convert::run(record, scheduler);
+        let mut run_message = convert::run(record, scheduler);
         if record.run.phase() == RunPhase::RollingOut {
-            told.waiting = self.rollouts_wait(view, &record.run);
-            told.status = Some(convert::summary(self.status_reader(view).run(&record.run)));
+            run_message.waiting = self.rollouts_wait(view, &record.run);
+            run_message.status = Some(convert::summary(self.status_reader(view).run(&record.run)));
         }
-        told
+        run_message
     }
 
     /// Only the leader knows why a task waits. Without a leader, return the run anyway.
@@ -491,11 +494,14 @@ impl ApiService {
         match self.leader_channel(caller) {
             Ok(None) => Ok(self.run_to_proto(view, record)),
             Ok(Some(leader)) => {
-                let asked = v1::GetRunRequest {
+                let request = v1::GetRunRequest {
                     run: record.run.id.to_string(),
                 };
                 let mut leader = RunsClient::new(leader);
-                match leader.get_run(self.forwarded_request(asked, caller)?).await {
+                match leader
+                    .get_run(self.forwarded_request(request, caller)?)
+                    .await
+                {
                     Ok(answer) => Ok(answer.into_inner()),
                     Err(_) => Ok(self.with_waits(view, record, None)),
                 }

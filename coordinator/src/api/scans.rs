@@ -13,12 +13,14 @@ impl ApiService {
     pub(super) async fn start_rescan(
         &self,
         caller: &ApiCaller,
-        asked: v1::RescanVersionRequest,
+        request: v1::RescanVersionRequest,
     ) -> Result<v1::RescanVersionResponse, Status> {
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let view = self.farm.read().await?;
-        sharing::refuse_guest(&view, &asked.version, caller)?;
-        let version = images::find(&view, &asked.version, caller)?.version.clone();
+        sharing::refuse_guest(&view, &request.version, caller)?;
+        let version = images::find(&view, &request.version, caller)?
+            .version
+            .clone();
         let response = v1::RescanVersionResponse {
             version: version.to_string(),
         };

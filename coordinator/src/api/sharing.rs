@@ -169,18 +169,18 @@ fn find_own<'l>(
     image.ok_or_else(|| status::not_found("image", &name))
 }
 
-fn requested_change(asked: &v1::ShareImageRequest) -> Result<AudienceChange, Status> {
-    if asked.teams.len() > TEAMS_MAX {
+fn requested_change(request: &v1::ShareImageRequest) -> Result<AudienceChange, Status> {
+    if request.teams.len() > TEAMS_MAX {
         let message = format!("name at most {TEAMS_MAX} teams, or share with all");
         return Err(status::invalid("teams", message));
     }
-    let teams = asked.teams.iter().map(|team| parse("teams", team));
+    let teams = request.teams.iter().map(|team| parse("teams", team));
     let teams: BTreeSet<TeamName> = teams.collect::<Result<_, Status>>()?;
     let audience = ImageAudience {
-        all: asked.all,
+        all: request.all,
         teams,
     };
-    match (asked.withdraw, audience.is_empty()) {
+    match (request.withdraw, audience.is_empty()) {
         (false, false) => Ok(AudienceChange::Grant(audience)),
         (false, true) => Err(status::invalid("teams", "name a team, or set `all`")),
         (true, false) => Ok(AudienceChange::Withdraw(audience)),
@@ -193,12 +193,12 @@ impl ApiService {
     pub(super) async fn change_audience(
         &self,
         caller: &ApiCaller,
-        asked: &v1::ShareImageRequest,
+        request: &v1::ShareImageRequest,
     ) -> Result<v1::ImageSharing, Status> {
-        let id = request_id(&asked.request_id)?;
-        let change = requested_change(asked)?;
+        let id = request_id(&request.request_id)?;
+        let change = requested_change(request)?;
         let view = self.farm.read().await?;
-        let image = find_own(&view, &asked.image, caller)?;
+        let image = find_own(&view, &request.image, caller)?;
         // The ledger checks this too, but only once the cluster version allows the command.
         caller.may(AccessVerb::Manage, Some(&image.team))?;
         let (key, name) = (image.name.clone(), image.shared_name());
@@ -219,14 +219,14 @@ impl ApiService {
     pub(super) async fn usage_on_leader(
         &self,
         caller: &ApiCaller,
-        asked: &v1::GetImageUsageRequest,
+        request: &v1::GetImageUsageRequest,
     ) -> Result<v1::ImageUsage, Status> {
         let view = self.farm.read().await?;
-        let _: ImageName = parse("image", &asked.image)?;
-        let (image, name) = match shared_image(&view, &asked.image, caller) {
+        let _: ImageName = parse("image", &request.image)?;
+        let (image, name) = match shared_image(&view, &request.image, caller) {
             Some(image) => (image, image.shared_name()),
             None => {
-                let image = find_own(&view, &asked.image, caller)?;
+                let image = find_own(&view, &request.image, caller)?;
                 (image, image.name.clone())
             }
         };
@@ -264,14 +264,16 @@ impl ApiService {
     /// How many instances of a fleet run each version, and whether it is observed. Its stable
     /// version is always listed.
     fn instances_by_version(&self, fleet: &FleetRecord) -> (BTreeMap<VersionRef, u32>, bool) {
-        let seen = self.live_state.observation(&fleet.spec.name);
-        let seen = seen.filter(|seen| seen.error.is_none());
+        let observation = self.live_state.observation(&fleet.spec.name);
+        let observation = observation.filter(|observation| observation.error.is_none());
         let good = fleet.good.iter().map(|good| (good.clone(), 0));
         let mut counts: BTreeMap<VersionRef, u32> = good.collect();
-        let instances = seen.iter().flat_map(|seen| &seen.instances);
+        let instances = observation
+            .iter()
+            .flat_map(|observation| &observation.instances);
         for version in instances.flat_map(|instance| &instance.version) {
             *counts.entry(version.clone()).or_default() += 1;
         }
-        (counts, seen.is_some())
+        (counts, observation.is_some())
     }
 }

@@ -36,19 +36,19 @@ impl ApiService {
         mut input: Streaming<v1::ShellInput>,
     ) -> Result<ResponseStream<v1::ShellOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
-        let Some(Input::Open(asked)) = first.and_then(|first| first.input) else {
+        let Some(Input::Open(request)) = first.and_then(|first| first.input) else {
             return Err(status::invalid("input", "a shell must begin with `open`"));
         };
         if let Some(leader) = self.leader_connection(&caller)? {
             let first = v1::ShellInput {
-                input: Some(Input::Open(asked)),
+                input: Some(Input::Open(request)),
             };
             let all = futures_util::stream::iter([first]).chain(messages(input));
             let mut leader = RunsClient::new(leader);
             let passed = leader.open_shell(forwarded_request(all, &caller)?).await?;
             return Ok(Box::pin(passed.into_inner()));
         }
-        let id: RunId = parse("run", &asked.run)?;
+        let id: RunId = parse("run", &request.run)?;
         let look = self.read_ledger(&caller).await?;
         let record = self.visible_run(&look.view, id, &caller)?;
         caller.may_on_record(&look.view, AccessVerb::Run, &record.run.team, id.0)?;
@@ -59,16 +59,16 @@ impl ApiService {
         };
         drop(look);
         let by = caller.principal.name.to_string();
-        let wanted = shell_source(&record, asked.step, by)?;
-        let (step, title) = (wanted.order.step, wanted.title);
-        info!(run = %id, step, by = wanted.order.by, "Opened a shell.");
+        let source = shell_source(&record, request.step, by)?;
+        let (step, title) = (source.order.step, source.title);
+        info!(run = %id, step, by = source.order.by, "Opened a shell.");
         let team = record.run.team;
-        let opening = self.live_state.shell(wanted.order, scope, wanted.near);
+        let opening = self.live_state.shell(source.order, scope, source.near);
         let end = opening.await?;
         let object = format!("run {id} before step {step}, on worker {}", end.worker);
         let opened = audit::action(&caller.principal, "opened a shell in", object, Some(team));
         self.notes.add(opened);
-        let size = resize(asked.size.unwrap_or_default());
+        let size = resize(request.size.unwrap_or_default());
         let typed = messages(input).filter_map(|message| {
             std::future::ready(match message.input {
                 Some(Input::Typed(bytes)) => Some(To::Typed(bytes)),

@@ -82,7 +82,7 @@ impl SignIn for ApiService {
             verifier,
             redirect_uri,
         } = request.into_inner();
-        let asked = self.call_provider(move |providers, now| {
+        let provider_call = self.call_provider(move |providers, now| {
             let answer = match verifier.is_empty() {
                 true => providers.finish_device(&ticket, now),
                 false => providers.finish_loopback(&ticket, &redirect_uri, &verifier.into(), now),
@@ -92,7 +92,7 @@ impl SignIn for ApiService {
                 admission => Ok((Some(admission?), false)),
             }
         });
-        let signed_in = match asked.await? {
+        let signed_in = match provider_call.await? {
             (Some(admission), _) => self.admit(admission).await?,
             (None, slow_down) => v1::SignedIn {
                 pending: true,
@@ -141,13 +141,13 @@ fn identity_error_status(err: &IdentityError) -> Status {
 
 /// Lists a user's first groups for a rejection.
 fn describe_groups(groups: &[String]) -> Option<String> {
-    let shown = groups[..groups.len().min(GROUPS_SHOWN)].join(", ");
+    let group_list = groups[..groups.len().min(GROUPS_SHOWN)].join(", ");
     let more = if groups.len() > GROUPS_SHOWN {
         ", …"
     } else {
         ""
     };
-    (!groups.is_empty()).then(|| format!("nor any of the token's groups: {shown}{more}"))
+    (!groups.is_empty()).then(|| format!("nor any of the token's groups: {group_list}{more}"))
 }
 
 /// The farm's own identity, for calls made before the user has a token.
@@ -158,17 +158,17 @@ fn farm() -> ApiCaller {
 impl ApiService {
     async fn begin_in_browser(
         &self,
-        asked: v1::BrowserSignIn,
+        request: v1::BrowserSignIn,
     ) -> Result<v1::BeginSignInResponse, Status> {
-        let target = LoopbackTarget::new(asked.port, &asked.state);
-        let Some(target) = target.filter(|_| loopback::is_value(&asked.challenge)) else {
+        let target = LoopbackTarget::new(request.port, &request.state);
+        let Some(target) = target.filter(|_| loopback::is_value(&request.challenge)) else {
             let form = "a port from 1024, and a state and challenge of 32 bytes in base64url";
             return Err(status::invalid("browser", form));
         };
         // The provider accepts only registered URIs, so the caller's word is enough.
-        let base = self.public_url.as_deref().unwrap_or(&asked.client_url);
+        let base = self.public_url.as_deref().unwrap_or(&request.client_url);
         let redirect_uri = format!("{}{CALLBACK_PATH}", base.trim_end_matches('/'));
-        let (back, challenge) = (redirect_uri.clone(), asked.challenge);
+        let (back, challenge) = (redirect_uri.clone(), request.challenge);
         let page = self.call_provider(move |providers, _| {
             providers.begin_loopback(&back, &target, &challenge)
         });
@@ -195,12 +195,14 @@ impl ApiService {
             ));
         };
         let (providers, now) = (self.sign_in.clone(), self.farm.clock().monotonic());
-        let asked = self.blocking("ask-provider", move || {
+        let provider_call = self.blocking("ask-provider", move || {
             let answer = ask(&providers, now);
             drop(place);
             answer
         });
-        let answer = asked.await?.map_err(|err| identity_error_status(&err));
+        let answer = provider_call
+            .await?
+            .map_err(|err| identity_error_status(&err));
         answer.inspect_err(|status| {
             self.sign_ins.count_failure(status);
             self.note_denied_entry(None, "signed in to", status);
@@ -242,11 +244,11 @@ impl ApiService {
         let who = person.name.clone();
         let name = format!("{who} {}", &id[id.len() - 6..]);
         let now = self.farm.clock().wall();
-        let made = AccessToken {
+        let access_token = AccessToken {
             person: Some(person.clone()),
             ..AccessToken::user(name.clone(), role, team.clone(), now)
         };
-        if view.holder(&made).is_none() {
+        if view.holder(&access_token).is_none() {
             let groups = groupless.or_else(|| describe_groups(&person.groups));
             let reasons: Vec<String> = groups.into_iter().chain(warnings).collect();
             let why = reasons.join("; ");
@@ -281,17 +283,21 @@ impl ApiService {
     /// Revokes a token at its holder's request.
     pub(crate) async fn revoke_own_token(&self, token: &str) -> Result<(), Status> {
         let view = self.farm.read().await?;
-        let known = view.token(&auth::hash(token));
-        let known = known.ok_or_else(|| status::unauthenticated("this token is unknown"))?;
-        if known.principal.kind != PrincipalKind::User {
+        let token_record = view.token(&auth::hash(token));
+        let token_record =
+            token_record.ok_or_else(|| status::unauthenticated("this token is unknown"))?;
+        if token_record.principal.kind != PrincipalKind::User {
             let message =
                 "the workers share this token: revoke it with `oast operator token revoke worker`";
             return Err(status::error(Code::PermissionDenied, "DENIED", message));
         }
-        let name = known.principal.name.clone();
-        let holder = view.holder(known);
-        let holder = holder.unwrap_or_else(|| known.principal.clone());
-        let (object, team) = (format!("token of {name}"), known.principal.team.clone());
+        let name = token_record.principal.name.clone();
+        let holder = view.holder(token_record);
+        let holder = holder.unwrap_or_else(|| token_record.principal.clone());
+        let (object, team) = (
+            format!("token of {name}"),
+            token_record.principal.team.clone(),
+        );
         let id = Some(random::request_id());
         self.write(&farm(), id, Command::RevokeToken { name, force: false })
             .await?;

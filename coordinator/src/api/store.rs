@@ -60,21 +60,21 @@ impl ApiService {
     pub(super) fn collect_now(
         &self,
         caller: &ApiCaller,
-        asked: &v1::CollectStoreRequest,
+        request: &v1::CollectStoreRequest,
     ) -> ResponseStream<v1::CollectStoreResponse> {
-        let keep = asked.older_than_ms.map_or(KEEP, Duration::from_millis);
+        let keep = request.older_than_ms.map_or(KEEP, Duration::from_millis);
         let (api, principal) = (self.clone(), caller.principal.clone());
         self.stream_to(caller, "collect-store", move |sender| async move {
             let object = format!("artifacts unused for {} s", keep.as_secs());
             api.note_action(&principal, "collected", object);
             let purged = collect_now(&api.farm, &api.artifacts, &api.tasks, keep).await?;
-            let done = v1::CollectStoreResponse {
+            let response = v1::CollectStoreResponse {
                 removed_files: purged.removed.files,
                 removed_bytes: purged.removed.bytes,
                 deferred_bytes: purged.deferred.bytes,
             };
             // The client may have disconnected.
-            let _ = sender.send(Ok(done)).await;
+            let _ = sender.send(Ok(response)).await;
             Ok(())
         })
     }
@@ -155,8 +155,8 @@ impl ApiService {
             self.farm.handle().cluster().to_owned(),
         );
         let taking = move || take_over_account(&*backend, &id, &cluster);
-        let taken = self.blocking("take-over-store", taking).await?;
-        let is_taken = taken.map_err(refusal)?;
+        let takeover_result = self.blocking("take-over-store", taking).await?;
+        let is_taken = takeover_result.map_err(refusal)?;
         if is_taken {
             self.note_action(
                 &caller.principal,

@@ -35,12 +35,12 @@ impl ApiService {
     pub(super) async fn start_store_check(
         &self,
         caller: &ApiCaller,
-        asked: CheckStoreRequest,
+        request: CheckStoreRequest,
     ) -> Result<ResponseStream<CheckStoreResponse>, Status> {
         caller.may(AccessVerb::Manage, None)?;
         // Fail before the stream opens, so that the client tries another member.
         self.farm.store().check().await?;
-        let depth = match asked.read_all {
+        let depth = match request.read_all {
             true => CheckDepth::Bytes,
             false => CheckDepth::Presence,
         };
@@ -51,12 +51,12 @@ impl ApiService {
             move |sender: ResponseSender<CheckStoreResponse>| async move {
                 let progress = Arc::new(CheckProgress::default());
                 // A client that has disconnected ends this task, so errors need no handling.
-                let send = |finding: Option<StoreCheckFinding>, done: bool| {
+                let send = |finding: Option<StoreCheckFinding>, is_done: bool| {
                     sender.send(Ok(CheckStoreResponse {
                         objects: progress.objects.load(Ordering::Relaxed),
                         checked_objects: progress.checked.load(Ordering::Relaxed),
                         finding,
-                        done,
+                        done: is_done,
                         faulty_objects: Vec::new(),
                     }))
                 };
@@ -71,7 +71,7 @@ impl ApiService {
                 for finding in findings {
                     let _ = send(Some(finding), false).await;
                 }
-                if asked.list_objects {
+                if request.list_objects {
                     for listed in Vec::from_iter(objects).chunks(LISTED_MAX) {
                         let message = CheckStoreResponse {
                             faulty_objects: listed.iter().map(|one| one.name()).collect(),

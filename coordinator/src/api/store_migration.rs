@@ -16,12 +16,12 @@ impl ApiService {
     pub(super) async fn begin_migration(
         &self,
         caller: &ApiCaller,
-        asked: v1::MigrateStoreRequest,
+        request: v1::MigrateStoreRequest,
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         // This refuses a URL with a token, before that can reach the ledger or a log.
-        let account = self.farm.accounts().open(&asked.url);
+        let account = self.farm.accounts().open(&request.url);
         let account = account.map_err(|err| status::invalid("url", chain(&err).to_string()))?;
         let url = account.location();
         let begin = Command::PlaceStore(PlacementChange::Begin { url });
@@ -32,10 +32,10 @@ impl ApiService {
     pub(super) async fn cancel_migration(
         &self,
         caller: &ApiCaller,
-        asked: v1::CancelStoreMigrationRequest,
+        request: v1::CancelStoreMigrationRequest,
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let id = request_id(&asked.request_id)?;
+        let id = request_id(&request.request_id)?;
         let cancel = Command::PlaceStore(PlacementChange::Cancel);
         self.write(caller, id, cancel).await?;
         self.migration_status(caller).await
@@ -47,18 +47,20 @@ impl ApiService {
     ) -> Result<Response<v1::StoreMigrationStatus>, Status> {
         caller.may(AccessVerb::Manage, None)?;
         if let Some(leader) = self.leader_channel(caller)? {
-            let asked = self.forwarded_request(v1::GetStoreMigrationRequest {}, caller)?;
-            return OperatorClient::new(leader).get_store_migration(asked).await;
+            let leader_request = self.forwarded_request(v1::GetStoreMigrationRequest {}, caller)?;
+            return OperatorClient::new(leader)
+                .get_store_migration(leader_request)
+                .await;
         }
         let view = self.farm.read().await?;
         let Some(migration) = view.last_store_migration() else {
             // A farm that began on an account is where a migration would take it.
-            let done = view.store_account().map(|url| v1::StoreMigrationStatus {
+            let final_status = view.store_account().map(|url| v1::StoreMigrationStatus {
                 phase: MigrationPhase::Done.name().to_owned(),
                 url: url.to_owned(),
                 ..v1::StoreMigrationStatus::default()
             });
-            return Ok(Response::new(done.unwrap_or_default()));
+            return Ok(Response::new(final_status.unwrap_or_default()));
         };
         let mut figures = self.migration.of(migration.id);
         if migration.phase != MigrationPhase::Copying || figures.total.objects == 0 {

@@ -86,12 +86,12 @@ impl RecentTrees {
         let entry = (tree, team.map(str::to_owned));
         let now = api.farm.clock().monotonic();
         {
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if now.saturating_sub(known.since) > TREES_AGE || known.trees.len() >= TREES_MAX {
-                known.trees.clear();
-                known.since = now;
+            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if now.saturating_sub(cache.since) > TREES_AGE || cache.trees.len() >= TREES_MAX {
+                cache.trees.clear();
+                cache.since = now;
             }
-            if known.trees.contains(&entry) {
+            if cache.trees.contains(&entry) {
                 return Ok(true);
             }
         }
@@ -104,8 +104,8 @@ impl RecentTrees {
         let has = Box::pin(api.on_store("find-tree", find)).await?;
         let has = has.map_err(|err| status::internal(&err))?;
         if has {
-            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            known.trees.insert(entry);
+            let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            cache.trees.insert(entry);
         }
         Ok(has)
     }
@@ -119,10 +119,10 @@ impl ApiService {
     pub(super) async fn submit_one(
         &self,
         caller: &ApiCaller,
-        asked: v1::SubmitRunRequest,
+        request: v1::SubmitRunRequest,
     ) -> Result<v1::Run, Status> {
-        let id = request_id(&asked.request_id)?;
-        let submit = self.validate_submission(caller, asked, false).await?;
+        let id = request_id(&request.request_id)?;
+        let submit = self.validate_submission(caller, request, false).await?;
         let offer = self.live_state.offer();
         let command = match &offer {
             Some(offer) => offer.command(submit),
@@ -136,17 +136,17 @@ impl ApiService {
     pub(super) async fn retry(
         &self,
         caller: &ApiCaller,
-        asked: v1::RetryRunRequest,
+        request: v1::RetryRunRequest,
     ) -> Result<v1::Run, Status> {
-        let id = request_id(&asked.request_id)?;
-        let run: RunId = parse("run", &asked.run)?;
+        let id = request_id(&request.request_id)?;
+        let run: RunId = parse("run", &request.run)?;
         let view = self.farm.read().await?;
         let record = self.visible_run(&view, run, caller)?;
         caller.may_on_record(&view, AccessVerb::Run, &record.run.team, run.0)?;
         let published = record.run.version();
         let published = published.and_then(|version| view.versions().get(version));
         let is_revoked = published.is_some_and(|version| version.revoked.is_some());
-        let from = Some(asked.from_step.as_str()).filter(|from| !from.is_empty());
+        let from = Some(request.from_step.as_str()).filter(|from| !from.is_empty());
         let retry = RetryRun::of(&record, from).map_err(|problem| match problem {
             RetryProblem::NoSteps { .. } | RetryProblem::NoSuchStep { .. } => {
                 status::invalid("from_step", problem.to_string())
@@ -173,18 +173,18 @@ impl ApiService {
         command: Command,
         offer: Option<SlotReservation>,
     ) -> Result<v1::Run, Status> {
-        let written = self.write(caller, id, command).await?;
-        let CommandReply::Run(run) = written.answer else {
+        let write_result = self.write(caller, id, command).await?;
+        let CommandReply::Run(run) = write_result.answer else {
             return Err(request_id_reused());
         };
-        let view = self.farm.wait_for_applied(written.seq).await?;
+        let view = self.farm.wait_for_applied(write_result.seq).await?;
         // Skip the tasks' wait reasons: computing them scans every worker, and the run has only
         // just started.
         if let Some(open) = view.runs().get(&run) {
             let tasks = open.tasks.iter().filter_map(|task| view.tasks().get(task));
             // Use the reservation only for a new run, not for one that the same request created
             // earlier.
-            let new = offer.filter(|_| run.0 == written.seq);
+            let new = offer.filter(|_| run.0 == write_result.seq);
             if let (Some(offer), Some(first)) = (new, tasks.clone().next()) {
                 offer.count_if_used(first);
             }
@@ -288,10 +288,10 @@ impl ApiService {
     async fn validate_submission(
         &self,
         caller: &ApiCaller,
-        asked: v1::SubmitRunRequest,
+        request: v1::SubmitRunRequest,
         fresh: bool,
     ) -> Result<SubmitRun, Status> {
-        let mut submit = self.resolve_submission(caller, asked, fresh).await?;
+        let mut submit = self.resolve_submission(caller, request, fresh).await?;
         if submit.origin.tag().is_some() {
             // Boxed because few submissions take this path.
             Box::pin(self.resolve_tag(&mut submit)).await?;
@@ -313,29 +313,29 @@ impl ApiService {
     async fn resolve_submission(
         &self,
         caller: &ApiCaller,
-        asked: v1::SubmitRunRequest,
+        request: v1::SubmitRunRequest,
         fresh: bool,
     ) -> Result<SubmitRun, Status> {
-        let moves = asked.tree.is_empty() && !asked.repository.is_empty();
+        let moves = request.tree.is_empty() && !request.repository.is_empty();
         if fresh || !moves {
-            let found = self.submission(&self.farm.view(), caller, &asked);
-            match found {
+            let result = self.submission(&self.farm.view(), caller, &request);
+            match result {
                 Err(status) if !fresh && status.code() == Code::NotFound => {}
-                found => return found,
+                result => return result,
             }
         }
         // Boxed because few submissions take this path.
         let view = Box::pin(self.farm.read()).await?;
-        self.submission(&view, caller, &asked)
+        self.submission(&view, caller, &request)
     }
 
     fn submission(
         &self,
         view: &Ledger,
         caller: &ApiCaller,
-        asked: &v1::SubmitRunRequest,
+        request: &v1::SubmitRunRequest,
     ) -> Result<SubmitRun, Status> {
-        let path = match asked.path.as_str() {
+        let path = match request.path.as_str() {
             "" => None,
             path => {
                 TextRule::Source
@@ -344,8 +344,8 @@ impl ApiService {
                 Some(path.to_owned())
             }
         };
-        let repository = optional_name::<RepositoryName>("repository", &asked.repository)?;
-        let team = self.optional_team(caller, &asked.team)?;
+        let repository = optional_name::<RepositoryName>("repository", &request.repository)?;
+        let team = self.optional_team(caller, &request.team)?;
         let key_of = |name| caller.key_of(view, ScopedKind::Repository, team.as_ref(), &name);
         let repository = repository.map(key_of).transpose()?;
         let record = match &repository {
@@ -379,9 +379,9 @@ impl ApiService {
             let message = format!("`{}` belongs to another team", record.spec.url);
             return Err(status::error(Code::PermissionDenied, "DENIED", message));
         }
-        check_submission_size(asked)?;
-        let origin = match (asked.tree.as_str(), record) {
-            ("", Some(record)) => run_origin::of(view, &record.spec, &asked.branch)?,
+        check_submission_size(request)?;
+        let origin = match (request.tree.as_str(), record) {
+            ("", Some(record)) => run_origin::of(view, &record.spec, &request.branch)?,
             ("", None) => {
                 let message = "specify what to run: a repository and branch, or an uploaded tree";
                 return Err(status::invalid("repository", message));
@@ -390,15 +390,15 @@ impl ApiService {
                 let tree: Digest = parse("tree", tree)?;
                 RunOrigin::Upload {
                     tree,
-                    commit: Some(asked.commit.clone()).filter(|commit| !commit.is_empty()),
-                    dirty: asked.dirty,
+                    commit: Some(request.commit.clone()).filter(|commit| !commit.is_empty()),
+                    dirty: request.dirty,
                 }
             }
         };
-        let own = record.filter(|_| asked.tree.is_empty());
+        let own = record.filter(|_| request.tree.is_empty());
         let own = own.map_or(PIPELINE_PATH, |record| record.spec.path.as_str());
-        let priority = optional_name::<Priority>("priority", &asked.priority)?;
-        let inputs = asked.inputs.iter();
+        let priority = optional_name::<Priority>("priority", &request.priority)?;
+        let inputs = request.inputs.iter();
         Ok(SubmitRun {
             team,
             repository,
@@ -407,8 +407,8 @@ impl ApiService {
             cause: format!("asked by {}", caller.principal.name),
             inputs: inputs.map(|(k, v)| (k.clone(), v.clone())).collect(),
             priority,
-            no_cache: asked.no_cache,
-            trace: optional_name::<TraceSpan>("trace_parent", &asked.trace_parent)?,
+            no_cache: request.no_cache,
+            trace: optional_name::<TraceSpan>("trace_parent", &request.trace_parent)?,
         })
     }
 }
@@ -431,18 +431,18 @@ impl<'a> SubmissionQueue<'a> {
 
     /// Queues the valid submissions. Returns the errors for the invalid ones immediately, by index.
     async fn enqueue(&mut self, batch: Vec<v1::SubmitRunRequest>) -> Vec<(usize, v1::Submitted)> {
-        let moves = |asked: &v1::SubmitRunRequest| asked.tree.is_empty();
+        let moves = |params: &v1::SubmitRunRequest| params.tree.is_empty();
         // One linearizable read covers all branches in the batch.
         let fresh = match batch.iter().any(moves) {
             true => self.api.farm.read().await.map(drop),
             false => Ok(()),
         };
         let mut wrong = Vec::new();
-        for (place, asked) in batch.into_iter().enumerate() {
-            let id = asked.request_id.clone();
+        for (place, params) in batch.into_iter().enumerate() {
+            let id = params.request_id.clone();
             let checked = match fresh {
-                Err(err) if moves(&asked) => Err(err.into()),
-                _ => self.prepare_one(asked).await,
+                Err(err) if moves(&params) => Err(err.into()),
+                _ => self.prepare_one(params).await,
             };
             match checked {
                 Ok(request) => self.writes.push((place, id), &request),
@@ -458,18 +458,21 @@ impl<'a> SubmissionQueue<'a> {
 
     /// Prepares one submission, reading the state again if the local one is not fresh enough for
     /// it.
-    async fn prepare_one(&mut self, asked: v1::SubmitRunRequest) -> Result<CommandRequest, Status> {
+    async fn prepare_one(
+        &mut self,
+        request: v1::SubmitRunRequest,
+    ) -> Result<CommandRequest, Status> {
         // Each submission has its own object.
         self.caller.target().take();
-        let fresh = asked.tree.is_empty();
-        let id = request_id(&asked.request_id)?;
+        let fresh = request.tree.is_empty();
+        let id = request_id(&request.request_id)?;
         if id.is_none() {
             let message = "each submission in a batch needs its own ID";
             return Err(status::invalid("request_id", message));
         }
         let submit = self
             .api
-            .validate_submission(self.caller, asked, fresh)
+            .validate_submission(self.caller, request, fresh)
             .await?;
         Ok(CommandRequest {
             principal: self.caller.principal.clone(),
@@ -522,22 +525,22 @@ fn check_batch_size(count: usize) -> Result<(), Status> {
     Ok(())
 }
 
-fn check_submission_size(asked: &v1::SubmitRunRequest) -> Result<(), Status> {
-    if asked.branch.len() > BRANCH_BYTES_MAX || asked.branch.chars().any(char::is_control) {
+fn check_submission_size(request: &v1::SubmitRunRequest) -> Result<(), Status> {
+    if request.branch.len() > BRANCH_BYTES_MAX || request.branch.chars().any(char::is_control) {
         let message =
             format!("a branch can have at most {BRANCH_BYTES_MAX} bytes, all of them printable");
         return Err(status::invalid("branch", message));
     }
-    let hex = asked.commit.bytes().all(|b| b.is_ascii_hexdigit());
-    if asked.commit.len() > COMMIT_MAX || !hex {
+    let hex = request.commit.bytes().all(|b| b.is_ascii_hexdigit());
+    if request.commit.len() > COMMIT_MAX || !hex {
         let message = format!("a commit can have at most {COMMIT_MAX} hex digits");
         return Err(status::invalid("commit", message));
     }
-    let bytes: usize = asked.inputs.iter().map(|(k, v)| k.len() + v.len()).sum();
-    if asked.inputs.len() > INPUTS_MAX || bytes > INPUTS_BYTES {
+    let bytes: usize = request.inputs.iter().map(|(k, v)| k.len() + v.len()).sum();
+    if request.inputs.len() > INPUTS_MAX || bytes > INPUTS_BYTES {
         let message = format!(
             "at most {INPUTS_MAX} inputs with {INPUTS_BYTES} bytes in total are allowed, found {} with {bytes}",
-            asked.inputs.len()
+            request.inputs.len()
         );
         return Err(status::invalid("inputs", message));
     }

@@ -19,9 +19,9 @@ impl ApiService {
     pub(super) async fn team_members(
         &self,
         caller: &ApiCaller,
-        asked: v1::ListTeamMembersRequest,
+        request: v1::ListTeamMembersRequest,
     ) -> Result<Vec<v1::TeamMember>, Status> {
-        let team = self.named_team(caller, &asked.team)?;
+        let team = self.named_team(caller, &request.team)?;
         let view = self.read_ledger(caller).await?;
         let record = view.teams().get(&team);
         let record = record.filter(|_| caller.finds("team", &team, &team));
@@ -37,12 +37,12 @@ impl ApiService {
     pub(super) async fn change_member_of_team(
         &self,
         caller: &ApiCaller,
-        asked: v1::ChangeTeamMemberRequest,
+        request: v1::ChangeTeamMemberRequest,
     ) -> Result<v1::ChangeTeamMemberResponse, Status> {
-        let id = request_id(&asked.request_id)?;
-        let team = self.named_team(caller, &asked.team)?;
+        let id = request_id(&request.request_id)?;
+        let team = self.named_team(caller, &request.team)?;
         caller.may(AccessVerb::Manage, Some(&team))?;
-        let (member, action) = (read_member(&asked)?, read_action(&asked)?);
+        let (member, action) = (read_member(&request)?, read_action(&request)?);
         if let MemberAction::Grant(role) = action {
             check_declarable(&team, &member, role)?;
         }
@@ -58,7 +58,7 @@ impl ApiService {
             member,
             action,
         });
-        if asked.validate_only {
+        if request.validate_only {
             check_version(&view, &command)?;
             let tried = view.dry_run(self.farm.clock().wall(), &caller.principal, command);
             tried.map_err(|rejection| status::rejected(&rejection))?;
@@ -71,8 +71,8 @@ impl ApiService {
 }
 
 /// The users whom a declaration removes from a team, if they leave tokens behind.
-pub(super) fn departing(view: &Ledger, wanted: &Resource) -> Vec<v1::DepartingUser> {
-    let Resource::Team(spec) = wanted else {
+pub(super) fn departing(view: &Ledger, desired_resource: &Resource) -> Vec<v1::DepartingUser> {
+    let Resource::Team(spec) = desired_resource else {
         return Vec::new();
     };
     let users = view.departing_users(spec).into_iter().map(|user| {
@@ -105,9 +105,9 @@ fn tokens_of(view: &Ledger, team: &TeamName, member: &MemberName) -> Vec<v1::Acc
         .collect()
 }
 
-fn read_member(asked: &v1::ChangeTeamMemberRequest) -> Result<MemberName, Status> {
+fn read_member(request: &v1::ChangeTeamMemberRequest) -> Result<MemberName, Status> {
     let fits = |name: &str| name.len() <= NAME_MAX && !name.chars().any(char::is_control);
-    match (asked.user.as_str(), asked.group.as_str()) {
+    match (request.user.as_str(), request.group.as_str()) {
         (user, "") if !user.is_empty() && fits(user) => Ok(MemberName::User(user.to_owned())),
         ("", group) if !group.is_empty() && fits(group) => Ok(MemberName::Group(group.to_owned())),
         _ => Err(status::invalid(
@@ -117,14 +117,14 @@ fn read_member(asked: &v1::ChangeTeamMemberRequest) -> Result<MemberName, Status
     }
 }
 
-fn read_action(asked: &v1::ChangeTeamMemberRequest) -> Result<MemberAction, Status> {
+fn read_action(request: &v1::ChangeTeamMemberRequest) -> Result<MemberAction, Status> {
     let roles = [TeamRole::Viewer, TeamRole::Operator, TeamRole::Admin];
-    let role = roles.into_iter().find(|role| role.as_str() == asked.role);
-    match (role, asked.remove, asked.revoke_tokens) {
+    let role = roles.into_iter().find(|role| role.as_str() == request.role);
+    match (role, request.remove, request.revoke_tokens) {
         (Some(role), false, false) => Ok(MemberAction::Grant(role)),
-        (None, true, false) if asked.role.is_empty() => Ok(MemberAction::Remove),
-        (None, true, true) if asked.role.is_empty() => Ok(MemberAction::RemoveAndRevoke),
-        (None, false, true) if asked.role.is_empty() => Ok(MemberAction::Revoke),
+        (None, true, false) if request.role.is_empty() => Ok(MemberAction::Remove),
+        (None, true, true) if request.role.is_empty() => Ok(MemberAction::RemoveAndRevoke),
+        (None, false, true) if request.role.is_empty() => Ok(MemberAction::Revoke),
         _ => Err(status::invalid(
             "role",
             "one of viewer, operator, admin; or empty, with `remove` or `revoke_tokens`",

@@ -16,15 +16,15 @@ impl ApiService {
     pub(super) async fn team_usage(
         &self,
         caller: &ApiCaller,
-        asked: &v1::ListUsageRequest,
+        request: &v1::ListUsageRequest,
     ) -> Result<v1::ListUsageResponse, Status> {
-        let wanted = self.optional_team(caller, &asked.team)?;
-        if let Some(team) = &wanted {
+        let team_filter = self.optional_team(caller, &request.team)?;
+        if let Some(team) = &team_filter {
             caller.may(AccessVerb::View, Some(team))?;
         }
         let now = self.farm.clock().wall();
         let current = UsageMonth::of(now);
-        let (first, last) = period(asked, current)?;
+        let (first, last) = period(request, current)?;
         let view = self.read_ledger(caller).await?.view;
         let needed = Feature::UsageRecords.cluster_version();
         let supported = self.farm.check_cluster_version(needed);
@@ -39,7 +39,11 @@ impl ApiService {
             };
             let deleted = !deletion.is_empty();
             let may_see = sees_all || (!deleted && caller.can_view(&team));
-            if !may_see || wanted.as_ref().is_some_and(|wanted| *wanted != team) {
+            if !may_see
+                || team_filter
+                    .as_ref()
+                    .is_some_and(|team_filter| *team_filter != team)
+            {
                 continue;
             }
             is_known = true;
@@ -66,7 +70,7 @@ impl ApiService {
                 });
             }
         }
-        match wanted.filter(|_| !is_known) {
+        match team_filter.filter(|_| !is_known) {
             Some(team) => Err(status::not_found("team", team)),
             None => Ok(response),
         }
@@ -75,18 +79,18 @@ impl ApiService {
 
 /// The first and last month of a request.
 fn period(
-    asked: &v1::ListUsageRequest,
+    request: &v1::ListUsageRequest,
     current: UsageMonth,
 ) -> Result<(UsageMonth, UsageMonth), Status> {
-    let last = optional_name::<UsageMonth>("month", &asked.month)?.unwrap_or(current);
+    let last = optional_name::<UsageMonth>("month", &request.month)?.unwrap_or(current);
     let oldest = current.earlier(MONTHS_KEPT - 1);
     if !(oldest..=current).contains(&last) {
         let why = format!("the farm has usage data from {oldest} to {current}");
         return Err(status::invalid("month", why));
     }
-    if asked.months > MONTHS_KEPT {
+    if request.months > MONTHS_KEPT {
         let why = format!("the farm keeps usage data for {MONTHS_KEPT} months");
         return Err(status::invalid("months", why));
     }
-    Ok((last.earlier(asked.months.saturating_sub(1)), last))
+    Ok((last.earlier(request.months.saturating_sub(1)), last))
 }

@@ -117,7 +117,7 @@ impl ApiService {
                         continue;
                     }
                     let small = file.size <= SMALL && memory + file.size <= MEMORY_MAX;
-                    let kept = if small {
+                    let location = if small {
                         memory += file.size;
                         UploadLocation::Memory(Vec::new())
                     } else {
@@ -125,14 +125,17 @@ impl ApiService {
                             .await
                             .map_err(|err| status::internal(&err))?;
                         let path = place.join(files.len().to_string());
-                        let made = tokio::fs::File::create_new(&path).await;
-                        UploadLocation::Disk(path, made.map_err(|err| status::internal(&err))?)
+                        let file_result = tokio::fs::File::create_new(&path).await;
+                        UploadLocation::Disk(
+                            path,
+                            file_result.map_err(|err| status::internal(&err))?,
+                        )
                     };
                     open = Some(OpenFile {
                         path: file.path,
                         executable: file.mode & 0o111 != 0,
                         left: file.size,
-                        place: kept,
+                        place: location,
                     });
                 }
                 Some(Message::Chunk(chunk)) => {
@@ -173,9 +176,9 @@ impl ApiService {
 }
 
 /// The teams that may run an uploaded tree; None stands for all.
-fn teams_of_upload(caller: &ApiCaller, named: Option<TeamName>) -> Vec<Option<TeamName>> {
-    if named.is_some() {
-        return vec![named];
+fn teams_of_upload(caller: &ApiCaller, named_team: Option<TeamName>) -> Vec<Option<TeamName>> {
+    if named_team.is_some() {
+        return vec![named_team];
     }
     let teams = caller.principal.grants().map(|(_, team)| team);
     let teams = teams.filter(|team| authorize(&caller.principal, AccessVerb::Run, *team).is_ok());
@@ -193,8 +196,8 @@ impl OpenFile {
         match &mut self.place {
             UploadLocation::Memory(bytes) => bytes.extend_from_slice(chunk),
             UploadLocation::Disk(_, file) => {
-                let written = file.write_all(chunk).await;
-                written.map_err(|err| status::internal(&err))?;
+                let write_result = file.write_all(chunk).await;
+                write_result.map_err(|err| status::internal(&err))?;
             }
         }
         Ok(())

@@ -31,10 +31,10 @@ impl ApiService {
     pub(super) async fn release_binding(
         &self,
         caller: &ApiCaller,
-        asked: v1::ReleaseUserRequest,
+        request: v1::ReleaseUserRequest,
     ) -> Result<(), Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let (id, name) = (request_id(&asked.request_id)?, asked.name);
+        let (id, name) = (request_id(&request.request_id)?, request.name);
         if name.is_empty() || name.len() > NAME_MAX {
             let message = format!("a user's name must have 1 to {NAME_MAX} bytes");
             return Err(status::invalid("name", message));

@@ -27,14 +27,15 @@ impl ApiService {
 
     /// Converts a rollout for a response.
     pub(super) fn rollout(&self, view: &Ledger, record: &RolloutRecord) -> v1::Rollout {
-        let mut told = convert::rollout(record);
-        if !told.ended {
+        let mut rollout_message = convert::rollout(record);
+        if !rollout_message.ended {
             let rollout = &record.rollout;
             let wait = self.status_reader(view).wait(rollout);
-            told.status = Some(convert::summary(status::of_rollout(rollout, wait.as_ref())));
-            told.waiting = wait.map(|wait| wait_to_proto(view, rollout, &wait));
+            rollout_message.status =
+                Some(convert::summary(status::of_rollout(rollout, wait.as_ref())));
+            rollout_message.waiting = wait.map(|wait| wait_to_proto(view, rollout, &wait));
         }
-        told
+        rollout_message
     }
 
     /// A one-line summary of what prevents a run's fleets from running its version.
@@ -45,9 +46,9 @@ impl ApiService {
             let waiting = self.waiting(view, rollout).filter(|on| on.kind != "soak")?;
             Some(format!("{}: {}", rollout.fleet, waiting.text))
         });
-        let wanted = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
-        let queued = wanted.filter_map(|wanted| {
-            let fleet = view.fleets().get(&wanted.fleet)?;
+        let rollout_targets = run.pipeline.iter().flat_map(|pipeline| &pipeline.rollout);
+        let queued = rollout_targets.filter_map(|rollout_targets| {
+            let fleet = view.fleets().get(&rollout_targets.fleet)?;
             if fleet.requested.as_ref()?.run != Some(run.id) {
                 return None;
             }
@@ -57,7 +58,7 @@ impl ApiService {
                     .policy_wait(fleet, self.farm.clock().wall())?
                     .to_string(),
             };
-            Some(format!("{}: {wait}", wanted.fleet))
+            Some(format!("{}: {wait}", rollout_targets.fleet))
         });
         open.chain(queued).collect::<Vec<_>>().join(" · ")
     }

@@ -206,7 +206,7 @@ impl ArchiveSummary for RunSummary {
         if self.ending != EndStatus::Succeeded {
             values.push(IndexSelector::Phase(format!("{:?}", self.ending)));
         }
-        let named = [
+        let selectors = [
             (
                 &self.pipeline,
                 IndexSelector::Pipeline as fn(String) -> IndexSelector,
@@ -215,7 +215,7 @@ impl ArchiveSummary for RunSummary {
             (&self.branch, IndexSelector::Branch),
             (&self.commit, IndexSelector::Commit),
         ];
-        for (value, by) in named {
+        for (value, by) in selectors {
             if !value.is_empty() {
                 values.push(by(value.clone()));
             }
@@ -411,11 +411,11 @@ impl ArchiveIndex {
         let stored = bytes.and_then(|bytes| codec::decode::<StoredSummary>(&bytes).ok());
         let stored = stored.filter(|stored| stored.layout == LAYOUT);
         Ok(stored.map(|stored| {
-            let seen = IndexedState {
+            let indexed_state = IndexedState {
                 number: stored.number,
                 epoch: stored.epoch,
             };
-            (seen, stored.hash)
+            (indexed_state, stored.hash)
         }))
     }
 
@@ -535,18 +535,22 @@ impl IndexBatch<'_> {
     ) -> Result<(), ArchiveError> {
         let first = key(&[S::TAG], Seq::ZERO);
         for entry in self.index.db.range(first..=key(&[S::TAG], last)) {
-            let (found, summary) = entry.map_err(ArchiveError::Index)?;
+            let (entry_key, summary) = entry.map_err(ArchiveError::Index)?;
             let summary: S = codec::decode(&summary).map_err(ArchiveError::Entry)?;
-            remove_from_batch(&mut self.batch, id_of(&found), &summary);
+            remove_from_batch(&mut self.batch, id_of(&entry_key), &summary);
         }
         Ok(())
     }
 
-    pub(super) fn finish(mut self, seen: IndexedState, last: &[u8]) -> Result<(), sled::Error> {
+    pub(super) fn finish(
+        mut self,
+        indexed_state: IndexedState,
+        last: &[u8],
+    ) -> Result<(), sled::Error> {
         let stored = StoredSummary {
             layout: LAYOUT,
-            number: seen.number,
-            epoch: seen.epoch,
+            number: indexed_state.number,
+            epoch: indexed_state.epoch,
             hash: hash(last),
         };
         self.batch.insert(KEY_SEEN, codec::encode(&stored));

@@ -34,8 +34,8 @@ pub(super) fn readable(
     now: Timestamp,
 ) -> Result<Vec<ArtifactRef>, ArchiveError> {
     let leases = view.leases().iter();
-    let held = leases.filter(|(_, lease)| lease.worker.as_str() == worker.name());
-    let mut all: Vec<ArtifactRef> = held
+    let worker_leases = leases.filter(|(_, lease)| lease.worker.as_str() == worker.name());
+    let mut all: Vec<ArtifactRef> = worker_leases
         .flat_map(|(token, _)| view.readable_artifacts(*token))
         .collect();
     for run in view.shells_of(worker.name(), now) {
@@ -65,9 +65,9 @@ pub(super) fn works_for_owner(view: &Ledger, worker: &CertificateName, repositor
         // The data of a deleted repository may still be there.
         return false;
     };
-    let held = view.leases().iter().map(|(_, lease)| lease);
-    let mut held = held.filter(|lease| lease.worker.as_str() == worker.name());
-    held.any(|lease| {
+    let worker_leases = view.leases().iter().map(|(_, lease)| lease);
+    let mut worker_leases = worker_leases.filter(|lease| lease.worker.as_str() == worker.name());
+    worker_leases.any(|lease| {
         let task = view.tasks().get(&lease.task);
         task.is_some_and(|task| task.team == *owner)
     })

@@ -118,8 +118,8 @@ impl CacheDirectory {
                 || holder.secret != call.secret;
             now > holder.heard_at + SILENCE_MAX || (holder.worker == worker && is_changed)
         });
-        let known = self.chunks.get(&call.group).map_or(0, HashMap::len);
-        if known >= CHUNKS_MAX {
+        let chunk_count = self.chunks.get(&call.group).map_or(0, HashMap::len);
+        if chunk_count >= CHUNKS_MAX {
             self.forget(|holder| holder.group == call.group);
         }
         let (own, wants_list) = self.hear(worker, call, now);
@@ -168,8 +168,9 @@ impl CacheDirectory {
 
     /// Drops holders, and asks the rest of their groups for the copies that they have too.
     fn forget(&mut self, is_gone: impl Fn(&CacheHolder) -> bool) {
-        let gone = self.holders.extract_if(.., |_, holder| is_gone(holder));
-        let groups: BTreeSet<CacheGroup> = gone.map(|(_, holder)| holder.group).collect();
+        let removed_holders = self.holders.extract_if(.., |_, holder| is_gone(holder));
+        let groups: BTreeSet<CacheGroup> =
+            removed_holders.map(|(_, holder)| holder.group).collect();
         for group in groups {
             let mut is_empty = true;
             for holder in self.holders.values_mut() {

@@ -122,12 +122,12 @@ fn remove_found(
     objects: &mut Vec<StoreObject>,
     mut list: impl FnMut(ArtifactRef) -> Option<Arc<ArtifactContents>>,
 ) {
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     for top in artifacts {
         let mut next = Some(*top);
         while let Some(artifact) = next
             && !objects.is_empty()
-            && seen.insert(artifact)
+            && visited.insert(artifact)
             && let Some(contents) = list(artifact)
         {
             objects.retain(|object| !contents.contains(*object));

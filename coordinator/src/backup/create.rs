@@ -110,9 +110,9 @@ pub fn create(
         }
         lost.extend(outcome.lost);
         index.gaps.extend(outcome.gaps);
-        let known = known_gaps.len();
+        let previous_gap_count = known_gaps.len();
         known_gaps.extend(index.gaps.iter().map(|gap| gap.path.clone()));
-        if known_gaps.len() == known {
+        if known_gaps.len() == previous_gap_count {
             return Ok(CreatedBackup {
                 newly_lost_logs: newly_lost_logs(backups, &index)?,
                 summary: backups.commit(&contents, &index)?,
@@ -136,8 +136,11 @@ fn newly_lost_logs(
     let previous = backups.directory.ids()?.pop();
     // After a damaged backup, they are reported again.
     let previous = previous.and_then(|id| backups.directory.index(&id).ok());
-    let known = BTreeSet::from_iter(previous.unwrap_or_default().lost_logs);
-    let new = index.lost_logs.iter().filter(|name| !known.contains(*name));
+    let previous_lost_logs = BTreeSet::from_iter(previous.unwrap_or_default().lost_logs);
+    let new = index
+        .lost_logs
+        .iter()
+        .filter(|name| !previous_lost_logs.contains(*name));
     let entries = new.map(|name| BackupEntry::new(BackupArea::Store, name.clone(), 0));
     Ok(entries
         .map(|log| log.gap("is missing from the farm"))
@@ -152,13 +155,13 @@ fn fetch_all(
     progress: &BackupProgress,
 ) -> Result<FetchOutcome, FarmBackupError> {
     let pool = backups.directory.pool();
-    let wanted = index
+    let needed_entries = index
         .pooled()
         .filter(|entry| is_doubted(entry) || !pool.has(entry));
-    let wanted: Vec<&BackupEntry> = wanted.collect();
-    progress.begin(&wanted);
+    let needed_entries: Vec<&BackupEntry> = needed_entries.collect();
+    progress.begin(&needed_entries);
     let outcome = Mutex::new(FetchOutcome::default());
-    for_each_parallel(&wanted, |entry| -> Result<(), FarmBackupError> {
+    for_each_parallel(&needed_entries, |entry| -> Result<(), FarmBackupError> {
         if is_doubted(entry) && pool.check(entry)?.is_none() {
             progress.advance(entry.size);
             return Ok(());

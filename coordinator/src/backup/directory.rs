@@ -140,8 +140,8 @@ impl BackupSummary {
     /// The bytes that the backup holds, including those that it shares with others.
     pub fn bytes(&self) -> u64 {
         let files = [self.artifacts, self.logs, self.repositories].map(|count| count.bytes);
-        let held = files.into_iter().filter(|_| self.relies_on.is_none());
-        held.fold(self.state_bytes, u64::saturating_add)
+        let own_files = files.into_iter().filter(|_| self.relies_on.is_none());
+        own_files.fold(self.state_bytes, u64::saturating_add)
     }
 
     pub(super) fn index_checksum(&self) -> Digest {
@@ -291,9 +291,9 @@ impl WritableBackups {
             return Err(at("create the backup directory", root)(err).into());
         }
         // Listed first, because another process may write the label and more at any moment.
-        let mut found = children(root)?;
-        found.retain(|path| !BEFORE_LABEL.iter().any(|name| path.ends_with(name)));
-        if let (None, Some(other)) = (directory.label()?, found.first()) {
+        let mut entries = children(root)?;
+        entries.retain(|path| !BEFORE_LABEL.iter().any(|name| path.ends_with(name)));
+        if let (None, Some(other)) = (directory.label()?, entries.first()) {
             return Err(FarmBackupError::Refused(format!(
                 "{} is not part of a backup: name an empty or new directory",
                 other.display()
@@ -375,7 +375,8 @@ impl WritableBackups {
         let mut ids = directory.ids()?;
         // A member's clock may have been set back.
         ids.sort_by_key(|id| id == newest);
-        let (mut counts, mut removed, mut kept) = (BTreeMap::new(), Vec::new(), HashSet::new());
+        let (mut counts, mut removed, mut referenced_keys) =
+            (BTreeMap::new(), Vec::new(), HashSet::new());
         for id in ids.into_iter().rev() {
             // Without its description, the files that a backup needs are unknown.
             let unknown = |err: FarmBackupError| {
@@ -390,7 +391,8 @@ impl WritableBackups {
             let count: &mut u32 = counts.entry(kind).or_default();
             *count += 1;
             match *count <= keep {
-                true => kept.extend(directory.index(&id).map_err(unknown)?.pooled().map(key_of)),
+                true => referenced_keys
+                    .extend(directory.index(&id).map_err(unknown)?.pooled().map(key_of)),
                 false => removed.insert(0, id),
             }
         }
@@ -400,7 +402,7 @@ impl WritableBackups {
             disk::sync_dir(&directory.root.join(BACKUPS))?;
             disk::remove(&scratch)?;
         }
-        directory.pool().sweep(&kept)?;
+        directory.pool().sweep(&referenced_keys)?;
         Ok(removed)
     }
 }

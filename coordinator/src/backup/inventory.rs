@@ -111,12 +111,12 @@ fn sized(
     backend: &dyn StoreBackend,
     mut objects: BTreeSet<StoreObject>,
 ) -> Result<(Vec<BackupEntry>, BTreeSet<StoreObject>), BackendError> {
-    let entry = |found: ObjectInfo| BackupEntry::new(BackupArea::Store, found.name, found.size);
+    let entry = |info: ObjectInfo| BackupEntry::new(BackupArea::Store, info.name, info.size);
     let mut entries = Vec::with_capacity(objects.len());
     for prefix in ["manifests/", "chunks/"] {
-        each_object(backend, prefix, |found| {
-            if StoreObject::from_name(&found.name).is_some_and(|object| objects.remove(&object)) {
-                entries.push(entry(found));
+        each_object(backend, prefix, |info| {
+            if StoreObject::from_name(&info.name).is_some_and(|object| objects.remove(&object)) {
+                entries.push(entry(info));
             }
         })?;
     }
@@ -124,9 +124,9 @@ fn sized(
     let unseen: Vec<StoreObject> = objects.iter().copied().collect();
     let result = Mutex::new((entries, objects));
     for_each_parallel(&unseen, |object| -> Result<(), BackendError> {
-        if let Some(found) = backend.stat(&object.name())? {
+        if let Some(info) = backend.stat(&object.name())? {
             let (entries, absent) = &mut *result.lock().unwrap_or_else(PoisonError::into_inner);
-            entries.push(entry(found));
+            entries.push(entry(info));
             absent.remove(object);
         }
         Ok(())

@@ -22,16 +22,16 @@ pub(super) enum LogSearchError {
     Decode(#[from] DecodeError),
 }
 
-/// The names of the logs that `listed` lacks, for the open runs of `ledger` and the history up to
+/// The names of the logs that `entries` lacks, for the open runs of `ledger` and the history up to
 /// record `last`. Retention removes a run before its logs, so the history must be at least as new as
 /// the listing. Blocks.
 pub(super) fn find(
     ledger: &Ledger,
     history: &dyn HistoryReader,
     last: u64,
-    listed: &[BackupEntry],
+    entries: &[BackupEntry],
 ) -> Result<Vec<String>, LogSearchError> {
-    let logs = listed.iter().filter(|entry| entry.is_log());
+    let logs = entries.iter().filter(|entry| entry.is_log());
     let stored: BTreeSet<&str> = logs.map(|entry| entry.name.as_str()).collect();
     let mut lost = Vec::new();
     let mut examine = |record: &RunRecord| {

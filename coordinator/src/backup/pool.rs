@@ -56,8 +56,9 @@ impl ObjectPool {
 
     /// Whether the entry has a file of the right length.
     pub(super) fn has(&self, entry: &BackupEntry) -> bool {
-        let found = fs::metadata(self.path(entry));
-        found.is_ok_and(|found| found.len().checked_sub(CHECKSUM_BYTES) == Some(entry.size))
+        let metadata = fs::metadata(self.path(entry));
+        metadata
+            .is_ok_and(|metadata| metadata.len().checked_sub(CHECKSUM_BYTES) == Some(entry.size))
     }
 
     /// Begins an entry's file in `scratch`, which is on the same file system.
@@ -127,14 +128,14 @@ impl ObjectPool {
         disk::sync_dir(&self.0)
     }
 
-    /// Removes the files whose keys are not in `kept`.
-    pub(super) fn sweep(&self, kept: &HashSet<Digest>) -> Result<(), FileIoError> {
+    /// Removes the files whose keys are not in `referenced_keys`.
+    pub(super) fn sweep(&self, referenced_keys: &HashSet<Digest>) -> Result<(), FileIoError> {
         for shard in children(&self.0)?.iter().filter(|path| path.is_dir()) {
             for path in children(shard)? {
                 let key = path
                     .file_name()
                     .and_then(|name| name.to_str()?.parse().ok());
-                if key.is_some_and(|key: Digest| !kept.contains(&key)) {
+                if key.is_some_and(|key: Digest| !referenced_keys.contains(&key)) {
                     fs::remove_file(&path).map_err(at("remove", &path))?;
                 }
             }

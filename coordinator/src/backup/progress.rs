@@ -14,8 +14,9 @@ pub struct BackupProgress {
 impl BackupProgress {
     /// The bytes that are done, and all bytes.
     pub fn get(&self) -> (u64, u64) {
-        let [done, total] = [&self.done, &self.total].map(|count| count.load(Ordering::Relaxed));
-        (done, total)
+        let [done_bytes, total] =
+            [&self.done, &self.total].map(|count| count.load(Ordering::Relaxed));
+        (done_bytes, total)
     }
 
     pub(super) fn begin(&self, entries: &[&BackupEntry]) {

@@ -64,19 +64,19 @@ pub fn repair(
     target: &dyn RepairTarget,
     progress: &BackupProgress,
 ) -> Result<RepairOutcome, FarmBackupError> {
-    let (mut held, mut outcome) = (BTreeSet::new(), RepairOutcome::default());
+    let (mut held_entries, mut outcome) = (BTreeSet::new(), RepairOutcome::default());
     for id in directory.ids()? {
         match directory.index(&id) {
             Ok(index) => {
                 let sized = |entry: &BackupEntry| Some((entry.object()?, entry.size));
-                held.extend(index.pooled().filter_map(sized));
+                held_entries.extend(index.pooled().filter_map(sized));
             }
             Err(err) => outcome.unread.push(chain(&err).to_string()),
         }
     }
     let work = StoreRepair {
         pool: directory.pool(),
-        held,
+        held: held_entries,
         target,
         progress,
         outcome: Mutex::new(outcome),
@@ -119,8 +119,8 @@ struct StoreRepair<'a> {
 
 impl StoreRepair<'_> {
     fn entries(&self, object: StoreObject) -> impl Iterator<Item = BackupEntry> {
-        let held = self.held.range((object, 0)..=(object, u64::MAX));
-        held.map(|(object, size)| BackupEntry::new(BackupArea::Store, object.name(), *size))
+        let entries = self.held.range((object, 0)..=(object, u64::MAX));
+        entries.map(|(object, size)| BackupEntry::new(BackupArea::Store, object.name(), *size))
     }
 
     fn put_chunks(&self, chunks: &[StoreObject]) -> Result<(), FarmBackupError> {
@@ -162,15 +162,15 @@ impl StoreRepair<'_> {
                 continue;
             }
             let mut file = Vec::new();
-            let found = self.pool.read(&entry, &mut |piece| {
+            let damage = self.pool.read(&entry, &mut |piece| {
                 file.extend_from_slice(piece);
                 Ok(())
             })?;
-            let Some(found) = found else {
+            let Some(damage) = damage else {
                 self.progress.advance(entry.size);
                 return Ok(Some(file));
             };
-            problem = format!("has a copy in the backup that {found}");
+            problem = format!("has a copy in the backup that {damage}");
         }
         self.give_up(object, problem);
         Ok(None)
@@ -207,8 +207,8 @@ pub(super) fn put_back(
     // A manifest promises that its chunks are there.
     let manifest = matches!(object, StoreObject::Manifest(_)).then(|| BlobManifest::decode(&file));
     let manifest = manifest.map(|decoded| decoded.expect("the file was verified"));
-    let listed = manifest.iter().flat_map(BlobManifest::chunks).flatten();
-    let chunks: BTreeSet<StoreObject> = listed.copied().map(StoreObject::Chunk).collect();
+    let manifest_chunks = manifest.iter().flat_map(BlobManifest::chunks).flatten();
+    let chunks: BTreeSet<StoreObject> = manifest_chunks.copied().map(StoreObject::Chunk).collect();
     let lacking = Mutex::new(Vec::new());
     for_each_parallel(&Vec::from_iter(chunks), |chunk| -> Result<(), StoreError> {
         if store.stat(&chunk.name())?.is_none() {

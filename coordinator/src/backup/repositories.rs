@@ -170,6 +170,6 @@ pub(super) fn publish(draft: &Path, repository: &Path) -> Result<(), FileIoError
 }
 
 fn make_private(folder: &Path) -> Result<(), FileIoError> {
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(at("make", folder))
+    let create_result = DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    create_result.map_err(at("make", folder))
 }

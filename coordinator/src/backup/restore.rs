@@ -174,12 +174,13 @@ impl BackupRestore {
     pub fn fill(&self, progress: &BackupProgress) -> Result<Vec<BackupGap>, FarmBackupError> {
         let (index, mut gaps) = (&self.backup.index, self.backup.missing_in(&*self.store)?);
         gaps.extend(index.gaps.clone());
-        let wanted = self.lacking_in_store()?;
+        let missing_entries = self.lacking_in_store()?;
         let hosted = self.lacking_repositories();
-        progress.begin(&[&wanted[..], &hosted[..]].concat());
+        progress.begin(&[&missing_entries[..], &hosted[..]].concat());
         let is_chunk = |entry: &&BackupEntry| entry.name.starts_with("chunks/");
         // A manifest promises that its chunks are there.
-        let (chunks, others): (Vec<&BackupEntry>, _) = wanted.into_iter().partition(is_chunk);
+        let (chunks, others): (Vec<&BackupEntry>, _) =
+            missing_entries.into_iter().partition(is_chunk);
         gaps.extend(find_gaps(&chunks, |entry| self.put(entry, progress))?);
         let gaps = self.accept(gaps)?;
         let mut gaps = [gaps, find_gaps(&others, |entry| self.put(entry, progress))?].concat();
@@ -282,10 +283,11 @@ impl BackupRestore {
 
     fn lacking_in_store(&self) -> Result<Vec<&BackupEntry>, FarmBackupError> {
         let state_only = self.backup.index.state_only;
-        let held = self.entries(BackupArea::Store);
-        let held = held.filter(|entry| !state_only || entry.content.is_some());
-        let mut lacking: HashMap<&str, &BackupEntry> =
-            held.map(|entry| (entry.name.as_str(), entry)).collect();
+        let store_entries = self.entries(BackupArea::Store);
+        let store_entries = store_entries.filter(|entry| !state_only || entry.content.is_some());
+        let mut lacking: HashMap<&str, &BackupEntry> = store_entries
+            .map(|entry| (entry.name.as_str(), entry))
+            .collect();
         for prefix in ["chunks/", "manifests/", LOGS, "uploads/", CLEANUP_RECORDS] {
             each_object(&*self.store, prefix, |found| {
                 let is_whole = |entry: &&BackupEntry| match entry.object() {
@@ -418,13 +420,13 @@ fn own_id(
     members: &BTreeMap<u64, String>,
 ) -> Result<u64, FarmBackupError> {
     if config.join.is_empty() {
-        let given = members.get(&config.member);
+        let configured_address = members.get(&config.member);
         let api = format!(":{}", config.listen.port());
         let is_api = |address: &&String| {
             address.ends_with(&api) && config.advertise.as_ref() != Some(*address)
         };
         let internal = config.tls.as_ref().map(|tls| tls.listen.port());
-        return match (given.filter(is_api), internal) {
+        return match (configured_address.filter(is_api), internal) {
             (Some(address), Some(port)) if port != config.listen.port() => Err(Refused(format!(
                 "{address} has the port of this member's API: list the members with their internal ports, here {port}"
             ))),
@@ -448,9 +450,9 @@ fn own_id(
 }
 
 /// Whether a store has this id. Another id is an error.
-fn has_id(store: &dyn StoreBackend, wanted: &str) -> Result<bool, FarmBackupError> {
+fn has_id(store: &dyn StoreBackend, expected_id: &str) -> Result<bool, FarmBackupError> {
     match StoreLabel::read(store)? {
-        Some(found) if found.id != wanted => Err(foreign(&store.location(), &found.id)),
+        Some(found) if found.id != expected_id => Err(foreign(&store.location(), &found.id)),
         found => Ok(found.is_some()),
     }
 }

@@ -123,9 +123,9 @@ struct MemberSource {
 impl MemberSource {
     fn wait<T>(&self, work: impl Future<Output = Result<T, Status>>) -> Result<T, FarmBackupError> {
         let shutdown = self.service.tasks.cancelled();
-        let done = self.runtime.block_on(shutdown.run_until_cancelled(work));
-        let done = done.unwrap_or_else(|| Err(Status::unavailable("the member is stopping")));
-        done.map_err(FarmBackupError::Farm)
+        let result = self.runtime.block_on(shutdown.run_until_cancelled(work));
+        let result = result.unwrap_or_else(|| Err(Status::unavailable("the member is stopping")));
+        result.map_err(FarmBackupError::Farm)
     }
 
     /// Makes a backup if one is due, and returns the time until the next. Blocks.

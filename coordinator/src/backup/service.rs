@@ -157,19 +157,19 @@ impl BackupService {
         if !published.view.hosts_repositories() {
             let folder = self.git_dir.clone();
             let listing = move || repositories::list(&folder);
-            let listed = self
-                .farm
-                .git_folder()
-                .run(&self.tasks, "list-repositories", listing);
-            hosted = listed.await?.map_err(|err| status::internal(&err))?;
+            let listing_task =
+                self.farm
+                    .git_folder()
+                    .run(&self.tasks, "list-repositories", listing);
+            hosted = listing_task.await?.map_err(|err| status::internal(&err))?;
         }
         let (store, state) = (self.artifacts.clone(), Arc::clone(&published));
         let listing = move || inventory::of_store(&store, &state.view);
-        let listed = self
+        let listing_task = self
             .farm
             .store()
             .run(&self.tasks, "list-artifacts", listing);
-        (index.entries, index.gaps) = listed.await?.map_err(|err| match err {
+        (index.entries, index.gaps) = listing_task.await?.map_err(|err| match err {
             StoreCheckError::Store(err) => store_status(&err),
             StoreCheckError::Stopped => Status::cancelled(err.to_string()),
         })?;
@@ -180,8 +180,8 @@ impl BackupService {
         let history = self.farm.handle().history();
         let searching = self.tasks.blocking("find-lost-logs", move || {
             let last = published.history.last;
-            let found = lost_logs::find(&published.view, &*history, last, &index.entries);
-            found.map(|lost_logs| BackupIndex { lost_logs, ..index })
+            let lost_result = lost_logs::find(&published.view, &*history, last, &index.entries);
+            lost_result.map(|lost_logs| BackupIndex { lost_logs, ..index })
         });
         let searched = searching.await.map_err(|lost| status::internal(&lost))?;
         Ok((out, searched.map_err(|err| status::internal(&err))?))
@@ -290,9 +290,9 @@ impl BackupService {
 
     /// Reads the newest complete backup from the store, and updates the metrics.
     pub(crate) async fn last(&self) -> Result<Option<BackupRecord>, Status> {
-        let found = self.on_backend(|backend| backend.get(LAST)).await?;
+        let object = self.on_backend(|backend| backend.get(LAST)).await?;
         // The next backup replaces a record that cannot be read.
-        let record = found.and_then(|(_, json)| serde_json::from_slice(&json).ok());
+        let record = object.and_then(|(_, json)| serde_json::from_slice(&json).ok());
         Ok(record.inspect(|record| self.publish(record)))
     }
 
@@ -322,11 +322,11 @@ impl BackupService {
     ) -> Result<T, Status> {
         let backend = self.artifacts.backend();
         let working = move || work(&*backend);
-        let done = self
+        let task = self
             .farm
             .store()
             .run(&self.tasks, "store-for-backup", working);
-        done.await?.map_err(|err| store_status(&err.into()))
+        task.await?.map_err(|err| store_status(&err.into()))
     }
 
     /// Audits an action that takes many calls.

@@ -61,13 +61,13 @@ impl OpenedBackup {
         let (pool, entries) = (self.directory.pool(), self.index.pooled());
         let entries: Vec<&BackupEntry> = entries.collect();
         progress.begin(&entries);
-        let found = find_gaps(&entries, |entry| {
+        let gaps = find_gaps(&entries, |entry| {
             pool.read(entry, &mut |piece| {
                 progress.advance(piece.len() as u64);
                 Ok(())
             })
         })?;
-        Ok([self.index.gaps.clone(), found].concat())
+        Ok([self.index.gaps.clone(), gaps].concat())
     }
 
     /// The chunks and manifests that a backup of only the state relies on, and that `store` lacks or

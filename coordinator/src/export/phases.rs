@@ -78,8 +78,8 @@ impl PhaseBacklog {
         let Some(position) = queue.follow(&export) else {
             return false;
         };
-        let found = open_activity(&view, position);
-        queue.extend(found, view.seq(), api.farm.clock().wall())
+        let activity = open_activity(&view, position);
+        queue.extend(activity, view.seq(), api.farm.clock().wall())
     }
 
     /// Returns whether the file was written.

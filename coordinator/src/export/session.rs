@@ -203,7 +203,7 @@ impl<'a> ExportSession<'a> {
         for body in bodies {
             let (mut pause, mut has_failed) = (FIRST_PAUSE, false);
             loop {
-                let (error, asked) = match exporter.destination.send(&body).await {
+                let (error, retry_after) = match exporter.destination.send(&body).await {
                     SendOutcome::Accepted => break count("accepted"),
                     SendOutcome::Rejected(error) => {
                         warn!(
@@ -214,11 +214,11 @@ impl<'a> ExportSession<'a> {
                         break count("rejected");
                     }
                     SendOutcome::Misconfigured(error) => (error, Duration::ZERO),
-                    SendOutcome::Unavailable(error, asked) => (error, asked),
+                    SendOutcome::Unavailable(error, retry_after) => (error, retry_after),
                 };
                 warn!(destination, error, "Failed to export records; will retry.");
                 count("failed");
-                self.clock.sleep(pause.max(asked)).await;
+                self.clock.sleep(pause.max(retry_after)).await;
                 (pause, has_failed) = ((2 * pause).min(LONGEST_PAUSE), true);
             }
             if has_failed {

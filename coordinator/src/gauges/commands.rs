@@ -37,13 +37,13 @@ fn series(ledger: &Ledger) -> [LabelledValues; 3] {
                 .collect()
         };
         instances.insert(labels(&[]), fleet.commands.open().count() as u64);
-        let mut known = BTreeSet::new();
+        let mut seen_commands = BTreeSet::new();
         for execution in fleet.commands.executions.iter().rev() {
             let (Some(command), Some((at, end))) = (execution.command.name(), &execution.ended)
             else {
                 continue;
             };
-            if known.insert(command) {
+            if seen_commands.insert(command) {
                 let cause = execution.cause.as_str();
                 outcomes.insert(labels(&[command, cause, end.as_str()]), 1);
             }

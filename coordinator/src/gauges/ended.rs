@@ -88,8 +88,8 @@ impl OutcomeMetrics {
         }
     }
 
-    fn record_finished(&self, ended: &FinishedRecord) {
-        match ended {
+    fn record_finished(&self, finished_record: &FinishedRecord) {
+        match finished_record {
             FinishedRecord::Run(record) => self.run(record),
             FinishedRecord::Rollout(record) => self.rollout(record),
             FinishedRecord::Change(..) => {}
@@ -154,13 +154,13 @@ pub fn count(
     shutdown: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
     let meters = OutcomeMetrics::new(metrics);
-    let mut seen = farm.handle().view().history.last;
+    let mut last_counted = farm.handle().view().history.last;
     async move {
         let clock: SharedClock = farm.clock().clone();
-        let (mut known, mut known_fleets) = (BTreeSet::new(), BTreeSet::new());
+        let (mut known_teams, mut known_fleets) = (BTreeSet::new(), BTreeSet::new());
         loop {
             for (team, _) in farm.view().teams().iter() {
-                if known.insert(team.clone()) {
+                if known_teams.insert(team.clone()) {
                     meters.init_team(team);
                 }
             }
@@ -178,13 +178,13 @@ pub fn count(
                 () = clock.sleep(PAUSE) => {}
             }
             let last = farm.handle().view().history.last;
-            if farm.leading().is_none() || last < seen {
-                seen = last;
+            if farm.leading().is_none() || last < last_counted {
+                last_counted = last;
                 continue;
             }
             let (history, meters) = (farm.handle().history(), meters.clone());
             let read = tasks.blocking("count-ended", move || {
-                let mut next = seen + 1;
+                let mut next = last_counted + 1;
                 while next <= last {
                     let records = history.read(next, STEP_BYTES)?;
                     if records.is_empty() {
@@ -201,7 +201,7 @@ pub fn count(
                 Ok::<u64, oast_replication::store::state::StateError>(next - 1)
             });
             match read.await {
-                Ok(Ok(read)) => seen = read,
+                Ok(Ok(read)) => last_counted = read,
                 Ok(Err(error)) => warn!(%error, "Failed to count finished work."),
                 Err(_) => return,
             }

@@ -49,8 +49,8 @@ impl MirroredCounters {
         fn borrowed(labels: &[String]) -> Vec<&str> {
             labels.iter().map(String::as_str).collect()
         }
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        shown.retain(|labels, before| {
+        let mut current_series = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        current_series.retain(|labels, before| {
             let goes_on = values.get(labels).is_some_and(|now| *now >= *before);
             if !goes_on {
                 self.counters.remove(&borrowed(labels));
@@ -58,11 +58,11 @@ impl MirroredCounters {
             goes_on
         });
         for (labels, value) in &values {
-            let more = value - shown.get(labels).unwrap_or(&0);
+            let more = value - current_series.get(labels).unwrap_or(&0);
             let counter = self.counters.with(&borrowed(labels));
             counter.add_f64(more as f64 / self.per_unit);
         }
-        *shown = values;
+        *current_series = values;
     }
 }
 

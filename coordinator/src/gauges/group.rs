@@ -98,33 +98,33 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: &LedgerClient) {
         apply: metrics.histogram(Metric::RaftApplySeconds),
         turn: metrics.histogram(Metric::RaftTurnSeconds),
     }));
-    let shown: BTreeMap<&str, Counter> = COUNTERS
+    let counter_by_name: BTreeMap<&str, Counter> = COUNTERS
         .iter()
         .map(|(name, metric, labels)| (*name, metrics.counters(*metric).with(labels)))
         .collect();
     // The core's counters are cumulative, so add only the increase since the last scrape.
-    let seen: Mutex<BTreeMap<&str, u64>> = Mutex::default();
+    let last_counts: Mutex<BTreeMap<&str, u64>> = Mutex::default();
     let leader = metrics.gauge(Metric::RaftLeader);
     let members = metrics.gauges(Metric::RaftMembers);
     let lag = metrics.gauges(Metric::RaftPeerLag);
     let answers = metrics.gauges(Metric::RaftPeerAnswers);
     let skew = metrics.gauge(Metric::RaftClockSkew);
-    let barred = metrics.gauge(Metric::RaftBarred);
+    let barred_gauge = metrics.gauge(Metric::RaftBarred);
     let snapshot = metrics.gauge(Metric::RaftSnapshotBytes);
     let farm = farm.clone();
     metrics.on_scrape(move || {
-        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_counts = last_counts.lock().unwrap_or_else(PoisonError::into_inner);
         for (name, value) in counters.read() {
             if name == "snapshot_bytes" {
                 snapshot.set(value);
             }
-            let Some(counter) = shown.get(name) else {
+            let Some(counter) = counter_by_name.get(name) else {
                 continue;
             };
-            let before = seen.insert(name, value).unwrap_or(0);
+            let before = last_counts.insert(name, value).unwrap_or(0);
             counter.add(value.saturating_sub(before));
         }
-        drop(seen);
+        drop(last_counts);
         let status = farm.status().borrow().clone();
         leader.set(status.leader.unwrap_or(0));
         members.with(&["voter"]).set(status.voters.len() as u64);
@@ -136,11 +136,11 @@ pub(super) fn publish(metrics: &MetricsRegistry, farm: &LedgerClient) {
             // Only the leader knows this. Reset the values that a deposed leader exported.
             let lacks = behind.get(member).filter(|_| leads);
             lag.with(&[&name]).set(lacks.copied().unwrap_or(0));
-            let answered = !leads || status.answered.contains(member);
-            answers.with(&[&name]).set(u64::from(answered));
+            let has_answered = !leads || status.answered.contains(member);
+            answers.with(&[&name]).set(u64::from(has_answered));
         }
         skew.set_f64(seconds(status.skew_ms.unwrap_or(0)));
-        barred.set(u64::from(status.barred));
+        barred_gauge.set(u64::from(status.barred));
     });
 }
 

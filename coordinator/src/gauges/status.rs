@@ -39,16 +39,19 @@ impl ObjectGauges {
         fn borrowed(labels: &[String]) -> Vec<&str> {
             labels.iter().map(String::as_str).collect()
         }
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        for labels in shown.keys().filter(|labels| !values.contains_key(*labels)) {
+        let mut current_series = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        for labels in current_series
+            .keys()
+            .filter(|labels| !values.contains_key(*labels))
+        {
             self.gauges.remove(&borrowed(labels));
         }
         for (labels, value) in &values {
-            if shown.get(labels) != Some(value) {
+            if current_series.get(labels) != Some(value) {
                 self.gauges.with(&borrowed(labels)).set(*value);
             }
         }
-        *shown = values;
+        *current_series = values;
     }
 }
 
@@ -124,7 +127,7 @@ pub fn export_pipelines(
     let gauges = ObjectGauges::new(metrics, Metric::PipelineStatus);
     let runs = metrics.counters(Metric::PipelineRuns);
     async move {
-        let mut known = BTreeSet::new();
+        let mut seen_pipelines = BTreeSet::new();
         loop {
             tokio::select! {
                 biased;
@@ -155,7 +158,7 @@ pub fn export_pipelines(
             };
             for PipelineStatus { team, name, .. } in &pipelines {
                 // A series that starts at 1 shows no increase.
-                if known.insert((team.clone(), name.clone())) {
+                if seen_pipelines.insert((team.clone(), name.clone())) {
                     for outcome in PIPELINE_OUTCOMES {
                         let _ = runs.with(&[team.as_str(), name, outcome]);
                     }

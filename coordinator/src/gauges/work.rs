@@ -32,13 +32,13 @@ impl GaugeSeries {
     }
 
     fn set_all<const N: usize>(&self, values: &BTreeMap<[&str; N], f64>) {
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
-        for gauge in shown.values() {
+        let mut current_series = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        for gauge in current_series.values() {
             gauge.set(0);
         }
         for (labels, value) in values {
             let names = labels.iter().map(|label| (*label).to_owned()).collect();
-            let gauge = shown
+            let gauge = current_series
                 .entry(names)
                 .or_insert_with(|| self.gauges.with(labels));
             gauge.set_f64(*value);
@@ -195,12 +195,12 @@ fn phases(ledger: &Ledger) -> BTreeMap<[&'static str; 1], f64> {
 /// Counts each team's instances by state. Unobserved instances do not count as healthy.
 fn states(
     ledger: &Ledger,
-    seen: impl Fn(&FleetName) -> Option<ObservedFleet>,
+    observation: impl Fn(&FleetName) -> Option<ObservedFleet>,
 ) -> BTreeMap<[&str; 2], f64> {
     let mut states: BTreeMap<[&str; 2], f64> = BTreeMap::new();
     for (name, fleet) in ledger.fleets().iter() {
         let team = fleet.spec.team.as_str();
-        match status::of_fleet(ledger, fleet, seen(name).as_ref(), None).instances {
+        match status::of_fleet(ledger, fleet, observation(name).as_ref(), None).instances {
             Some(counts) => {
                 for (condition, count) in counts {
                     let state = match condition {
@@ -225,14 +225,14 @@ fn states(
 fn log_agents<'l>(ledger: &'l Ledger, leader: &LeaderService) -> BTreeMap<[&'l str; 2], f64> {
     let mut counts: BTreeMap<[&str; 2], f64> = BTreeMap::new();
     for (name, fleet) in ledger.fleets().iter() {
-        let Some(seen) = fleet
+        let Some(observation) = fleet
             .spec
             .log_options()
             .and_then(|_| leader.observation(name))
         else {
             continue;
         };
-        for agent in seen
+        for agent in observation
             .instances
             .iter()
             .filter_map(|one| one.logs.agent.as_ref())

@@ -108,13 +108,13 @@ pub(super) fn remove_stale_locks(place: &Path) -> std::io::Result<()> {
             let entry = entry?;
             let path = entry.path();
             // The entry may have been removed concurrently.
-            let Ok(found) = entry.metadata() else {
+            let Ok(metadata) = entry.metadata() else {
                 continue;
             };
-            if found.is_dir() && folder != *place {
+            if metadata.is_dir() && folder != *place {
                 folders.push(path);
             } else if path.extension().is_some_and(|ending| ending == "lock") {
-                let age = now.duration_since(found.modified()?);
+                let age = now.duration_since(metadata.modified()?);
                 if age.is_ok_and(|age| age > LOCKED_MAX) {
                     warn!(path = %path.display(), "Removed a stale git lock.");
                     std::fs::remove_file(&path)?;

@@ -28,18 +28,18 @@ pub(super) fn declared(view: &Ledger, url: &str) -> Option<String> {
     is_agreed.then(|| branch.to_owned())
 }
 
-/// Returns the default branch of the repository at `place`, and makes `HEAD` name it. `named` is the
+/// Returns the default branch of the repository at `place`, and makes `HEAD` name it. `named_branch` is the
 /// branch that the scanned Repository names, and `declared` is the result of [`declared`].
 pub(super) async fn settle(
     folder: &Path,
     place: &Path,
     refs: &BTreeMap<String, String>,
-    named: Option<&str>,
+    named_branch: Option<&str>,
     declared: Option<&str>,
 ) -> Option<String> {
     let head = tokio::fs::read_to_string(place.join("HEAD")).await.ok()?;
     let current = head.trim_end().strip_prefix("ref: refs/heads/")?;
-    let chosen = decide(current, refs, named, declared)?;
+    let chosen = decide(current, refs, named_branch, declared)?;
     if chosen != current {
         let mut command = git(folder);
         command.arg("--git-dir").arg(place);
@@ -88,23 +88,24 @@ pub(super) async fn settle_in_ledger(
 fn decide<'a>(
     current: &'a str,
     refs: &'a BTreeMap<String, String>,
-    named: Option<&'a str>,
+    named_branch: Option<&'a str>,
     declared: Option<&'a str>,
 ) -> Option<&'a str> {
     let declared = declared.filter(|branch| refs.contains_key(*branch));
-    declared.or_else(|| choose(current, refs, named))
+    declared.or_else(|| choose(current, refs, named_branch))
 }
 
 /// The choice only moves toward a usual name, so Repositories that share a remote do not alternate.
 fn choose<'a>(
     current: &'a str,
     refs: &'a BTreeMap<String, String>,
-    named: Option<&'a str>,
+    named_branch: Option<&'a str>,
 ) -> Option<&'a str> {
     let only = refs.keys().next().filter(|_| refs.len() == 1);
-    let kept = Some(current).filter(|current| USUAL.contains(current) || named == Some(*current));
-    let others = [Some(current), named, only.map(String::as_str)];
-    let mut candidates = kept
+    let current_choice =
+        Some(current).filter(|current| USUAL.contains(current) || named_branch == Some(*current));
+    let others = [Some(current), named_branch, only.map(String::as_str)];
+    let mut candidates = current_choice
         .into_iter()
         .chain(USUAL)
         .chain(others.into_iter().flatten());

@@ -96,12 +96,12 @@ async fn run_to_completion<T: Send + 'static>(
     name: &'static str,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Response> {
-    let (give, done) = oneshot::channel();
+    let (give, receiver) = oneshot::channel();
     tasks.spawn(name, TaskPolicy::REQUEST, async move {
         // The caller may be gone.
         let _ = give.send(work.await);
     });
-    done.await.map_err(|_| {
+    receiver.await.map_err(|_| {
         let why = "this member is stopping; try again";
         refuse(StatusCode::SERVICE_UNAVAILABLE, why)
     })

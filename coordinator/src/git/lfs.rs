@@ -89,8 +89,8 @@ pub(super) async fn read<Taken: Future<Output = bool>>(
     oid: &str,
     take: impl Fn(Bytes) -> Taken,
 ) -> Result<(), String> {
-    let known = oast_model::names::scoped::check_scoped(repository).is_ok();
-    let path = known.then(|| object_path(&place(folder, repository), oid));
+    let is_valid_name = oast_model::names::scoped::check_scoped(repository).is_ok();
+    let path = is_valid_name.then(|| object_path(&place(folder, repository), oid));
     let lacks = || lacks(repository, oid);
     let path = path.flatten().ok_or_else(lacks)?;
     let mut file = match File::open(&path).await {
@@ -460,9 +460,9 @@ async fn receive(
         hasher.update(&piece);
         file.write_all(&piece).await?;
     }
-    let found = hex(&hasher.finalize());
-    if found != oid {
-        let why = format!("its SHA-256 is {found}, not {oid}");
+    let actual_oid = hex(&hasher.finalize());
+    if actual_oid != oid {
+        let why = format!("its SHA-256 is {actual_oid}, not {oid}");
         return Err(UploadRejection::Content(why));
     }
     Ok(file)

@@ -95,8 +95,10 @@ impl OtherRefsScanner<'_> {
             if receivers.is_empty() {
                 break;
             }
-            let listed = timeout(&**self.farm.clock(), LIST_DEADLINE, list()).await;
-            let scan = match listed.unwrap_or_else(|_| Err("no response in time".to_owned())) {
+            let listing_result = timeout(&**self.farm.clock(), LIST_DEADLINE, list()).await;
+            let scan = match listing_result
+                .unwrap_or_else(|_| Err("no response in time".to_owned()))
+            {
                 Ok(scan) => scan,
                 Err(why) => {
                     let what = match self.kind {
@@ -148,13 +150,13 @@ impl OtherRefsScanner<'_> {
                 request_id: None,
                 command: Command::ObserveOtherRefs(report),
             };
-            let written = self.farm.write(&request).await?;
+            let write_result = self.farm.write(&request).await?;
             // Wait for the write to become visible, so that it is not reported again.
-            let is_visible = self.farm.wait_for_applied(written.seq).await.is_ok();
-            if let CommandReply::Run(run) = written.answer {
+            let is_visible = self.farm.wait_for_applied(write_result.seq).await.is_ok();
+            if let CommandReply::Run(run) = write_result.answer {
                 runs.push(run);
             }
-            if !is_visible || written.answer == CommandReply::Unchanged {
+            if !is_visible || write_result.answer == CommandReply::Unchanged {
                 return Ok((runs, ScanStep::Repeat));
             }
         }
@@ -177,11 +179,11 @@ pub(super) async fn hosted_tags(
         return Ok(tags.collect());
     }
     let list = async {
-        let listed = folder::tags(folder, key).await;
-        listed.map_err(ListRefsError::Git)
+        let listing_result = folder::tags(folder, key).await;
+        listing_result.map_err(ListRefsError::Git)
     };
-    let listed = look_in_folder(farm, &repository.name, list).await;
-    listed.map_err(|error| chain(&error).to_string())
+    let listing_result = look_in_folder(farm, &repository.name, list).await;
+    listing_result.map_err(|error| chain(&error).to_string())
 }
 
 impl RefReader<'_> {

@@ -99,14 +99,14 @@ async fn commit<Taken: Future<Output = bool>>(
     have: &[String],
     take: impl Fn(Bytes) -> Taken,
 ) -> Result<(), GitError> {
-    let failed = |verb: &str, said: String| GitError::Failed {
+    let failed = |verb: &str, message: String| GitError::Failed {
         verb: verb.to_owned(),
-        said,
+        said: message,
     };
     let is_id = |text: &str| text.len() >= 40 && text.bytes().all(|b| b.is_ascii_hexdigit());
     if !is_id(commit) {
-        let said = format!("{commit:?} is not a commit");
-        return Err(failed("pack-objects", said));
+        let message = format!("{commit:?} is not a commit");
+        return Err(failed("pack-objects", message));
     }
     let in_place = || {
         let mut command = git(folder);
@@ -117,16 +117,16 @@ async fn commit<Taken: Future<Output = bool>>(
     output(in_place(), ["rev-list", "--no-walk", commit, "--"]).await?;
     let have = have.iter().map(String::as_str).take(HAVE_MAX);
     let have: Vec<&str> = have.filter(|id| is_id(id) && *id != commit).collect();
-    let mut known = Vec::new();
+    let mut common_commits = Vec::new();
     if !have.is_empty() {
         let words = ["rev-list", "--no-walk", "--ignore-missing"].into_iter();
-        known = output(in_place(), words.chain(have).chain(["--"])).await?;
+        common_commits = output(in_place(), words.chain(have).chain(["--"])).await?;
     }
     // With every commit marked as shallow, git compares their trees and ignores their history.
-    let known = String::from_utf8_lossy(&known);
-    let all = known.lines().chain([commit]);
+    let common_commits = String::from_utf8_lossy(&common_commits);
+    let all = common_commits.lines().chain([commit]);
     let shallow: Vec<String> = all.map(|id| format!("--shallow {id}\n")).collect();
-    let objects = format!("{}{commit}\n--not\n{known}", shallow.concat());
+    let objects = format!("{}{commit}\n--not\n{common_commits}", shallow.concat());
     let mut packing = in_place();
     packing
         .args(["pack-objects", "--stdout", "-q"])
@@ -139,10 +139,10 @@ async fn commit<Taken: Future<Output = bool>>(
         return Err(failed("pack-objects", "it has no pipes".to_owned()));
     };
     // It reads the whole list before it prints anything.
-    let listed = stdin.write_all(objects.as_bytes()).await;
+    let write_result = stdin.write_all(objects.as_bytes()).await;
     drop(stdin);
     let broken = |err: std::io::Error| failed("pack-objects", err.to_string());
-    listed.map_err(broken)?;
+    write_result.map_err(broken)?;
     loop {
         let mut piece = BytesMut::with_capacity(PIECE_BYTES);
         while piece.len() < PIECE_BYTES && stdout.read_buf(&mut piece).await.map_err(broken)? > 0 {}

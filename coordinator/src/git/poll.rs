@@ -170,9 +170,9 @@ pub(crate) async fn poll(
     let ignored = OnceLock::new();
     let look = || async {
         let looking = ref_reader.heads(repository, None);
-        let looked = timeout(&**farm.clock(), LOOK_DEADLINE, looking).await;
+        let lookup_result = timeout(&**farm.clock(), LOOK_DEADLINE, looking).await;
         let heads =
-            looked.map_err(|_| ListRefsError::Git(GitError::Slow("ls-remote".into())))??;
+            lookup_result.map_err(|_| ListRefsError::Git(GitError::Slow("ls-remote".into())))??;
         ignored.get_or_init(|| farm.view().scan_problem(name, &heads.scan));
         Ok(heads)
     };

@@ -87,8 +87,11 @@ where
     if output.status.success() {
         return Ok(output.stdout);
     }
-    let said = oast_daemon::git::explain_failure(&String::from_utf8_lossy(&output.stderr));
-    Err(GitError::Failed { verb, said })
+    let message = oast_daemon::git::explain_failure(&String::from_utf8_lossy(&output.stderr));
+    Err(GitError::Failed {
+        verb,
+        said: message,
+    })
 }
 
 /// Branch to commit, from lines of `<commit> refs/heads/<branch>`.

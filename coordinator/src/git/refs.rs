@@ -197,10 +197,10 @@ pub(super) async fn hosted_heads(
     let refs = folder::heads(folder, hosted).await;
     let refs = refs.map_err(ListRefsError::Git)?;
     let place = folder::place(folder, hosted);
-    let named = repository.named_branch();
+    let named_branch = repository.named_branch();
     let declared = head::declared(&farm.view(), &repository.url);
     let scan = BranchScan {
-        default: head::settle(folder, &place, &refs, named, declared.as_deref()).await,
+        default: head::settle(folder, &place, &refs, named_branch, declared.as_deref()).await,
         refs,
         ..BranchScan::default()
     };
@@ -240,13 +240,13 @@ where
         let heads = look_in_folder(farm, name, look()).await;
         let heads = heads.map_err(RefSyncError::Look)?;
         let same = same_remote(&farm.view(), name);
-        let seen = ObservedRefs {
+        let observed_refs = ObservedRefs {
             heads: &heads,
             since,
             trace,
             end,
         };
-        let reported = report(farm, &same, seen).await;
+        let reported = report(farm, &same, observed_refs).await;
         let (runs, overtaken) = reported.map_err(RefSyncError::Write)?;
         began.extend(runs);
         if !overtaken {
@@ -284,10 +284,10 @@ pub(super) async fn look_in_folder<T>(
 pub(crate) async fn report(
     farm: &LedgerClient,
     repositories: &[(RepositoryName, RepositorySpec)],
-    seen: ObservedRefs<'_>,
+    observed_refs: ObservedRefs<'_>,
 ) -> Result<(Vec<(RepositoryName, RunId)>, bool), WriteError> {
     let writes = repositories.iter();
-    let writes = writes.map(|(name, _)| report_refs(farm, name, seen));
+    let writes = writes.map(|(name, _)| report_refs(farm, name, observed_refs));
     let (mut began, mut overtaken) = (Vec::new(), false);
     for ((name, _), reported) in repositories.iter().zip(join_all(writes).await) {
         let reported = reported?;
@@ -305,12 +305,12 @@ pub(crate) fn same_remote(
     let Some(own) = view.repositories().get(name).map(|record| &record.spec) else {
         return Vec::new();
     };
-    let told = |other: &RepositorySpec| {
+    let is_watched = |other: &RepositorySpec| {
         other.hosted().is_some() || other.poll.is_some() || other.webhook_secret.is_some()
     };
     let all = view.repositories().iter();
     all.map(|(other, record)| (other, &record.spec))
-        .filter(|(other, spec)| *other == name || (spec.url == own.url && told(spec)))
+        .filter(|(other, spec)| *other == name || (spec.url == own.url && is_watched(spec)))
         .filter(|(_, spec)| !view.is_foreign(&spec.team, &spec.url))
         .map(|(other, spec)| (other.clone(), spec.clone()))
         .collect()
@@ -336,19 +336,20 @@ struct ReportedRefs {
 async fn report_refs(
     farm: &LedgerClient,
     name: &RepositoryName,
-    seen: ObservedRefs<'_>,
+    observed_refs: ObservedRefs<'_>,
 ) -> Result<ReportedRefs, WriteError> {
-    let mut told = ReportedRefs {
+    let mut reported_refs = ReportedRefs {
         runs: Vec::new(),
         overtaken: false,
     };
-    let next = |view: &Ledger| view.next_scan_report(name, &seen.heads.scan, seen.since);
+    let next =
+        |view: &Ledger| view.next_scan_report(name, &observed_refs.heads.scan, observed_refs.since);
     loop {
         let view = farm.view();
         let Some(ScanReport { refs, mut looked }) = next(&view) else {
-            return Ok(told);
+            return Ok(reported_refs);
         };
-        if let Some(pushers) = &seen.heads.hosted
+        if let Some(pushers) = &observed_refs.heads.hosted
             && view.has(Feature::RefLookups)
         {
             for (branch, commit) in &refs {
@@ -365,20 +366,21 @@ async fn report_refs(
                 repository: name.clone(),
                 refs,
                 looked,
-                trace: seen.trace,
+                trace: observed_refs.trace,
             },
         };
-        let written = farm.write_by(&request, seen.end).await?;
+        let write_result = farm.write_by(&request, observed_refs.end).await?;
         // Wait for the write to become visible, so that it is not reported again.
-        let view = farm.wait_for_applied(written.seq).await;
-        match written.answer {
-            CommandReply::Run(run) => told.runs.push(run),
+        let view = farm.wait_for_applied(write_result.seq).await;
+        match write_result.answer {
+            CommandReply::Run(run) => reported_refs.runs.push(run),
             CommandReply::Done => {}
             _ => {
                 // Unless this member's view was lagging, a newer scan came first.
                 let view = view.unwrap_or_else(|_| farm.view());
-                told.overtaken = again && next(&view).is_some_and(|left| !left.refs.is_empty());
-                return Ok(told);
+                reported_refs.overtaken =
+                    again && next(&view).is_some_and(|left| !left.refs.is_empty());
+                return Ok(reported_refs);
             }
         }
     }

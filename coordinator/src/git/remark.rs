@@ -32,13 +32,13 @@ fn with_lines(report: Vec<u8>, lines: impl Iterator<Item = String>) -> Vec<u8> {
     if !matches!(report.get(4), Some(1..=3)) {
         return report;
     }
-    let mut told = Vec::with_capacity(report.len() + 256);
+    let mut output = Vec::with_capacity(report.len() + 256);
     for mut text in lines {
         text.truncate(text.floor_char_boundary(TEXT_MAX));
-        told.extend_from_slice(format!("{:04x}\u{2}{text}", text.len() + 5).as_bytes());
+        output.extend_from_slice(format!("{:04x}\u{2}{text}", text.len() + 5).as_bytes());
     }
-    told.extend_from_slice(&report);
-    told
+    output.extend_from_slice(&report);
+    output
 }
 
 /// The base URL of the farm's pages, as seen by this request's client.

@@ -53,14 +53,14 @@ pub(super) fn refused(report: &[u8], refusal: &PushRefusal) -> Option<Vec<u8>> {
 
 /// The contents of the packets before the first flush; None if there is none.
 fn packets(mut bytes: &[u8]) -> Option<Vec<&[u8]>> {
-    let mut found = Vec::new();
+    let mut packets = Vec::new();
     while !bytes.starts_with(FLUSH) {
         let digits = str::from_utf8(bytes.get(..4)?).ok()?;
         let (packet, rest) = bytes.split_at_checked(usize::from_str_radix(digits, 16).ok()?)?;
-        found.push(packet.get(4..)?);
+        packets.push(packet.get(4..)?);
         bytes = rest;
     }
-    Some(found)
+    Some(packets)
 }
 
 fn put(stream: &mut Vec<u8>, parts: &[&[u8]]) {

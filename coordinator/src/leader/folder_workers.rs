@@ -26,10 +26,10 @@ impl LeaderService {
             let store_use = uses.get(&id).copied().unwrap_or(StoreUse::Folder);
             workers.insert(&connected.session.worker, Some(store_use));
         }
-        let named = workers.into_iter().filter_map(|(worker, store_use)| {
+        let folder_workers = workers.into_iter().filter_map(|(worker, store_use)| {
             Some((worker.clone(), why_it_may_write(store_use)?.to_owned()))
         });
-        named.collect()
+        folder_workers.collect()
     }
 }
 

@@ -18,8 +18,8 @@ impl TermBudget {
         if self.0.as_ref().is_none_or(|(known, _)| *known != term) {
             self.0 = None;
         }
-        let begun = || (term, CallBudget::drained_at(ms(now)));
-        &mut self.0.get_or_insert_with(begun).1
+        let new_budget = || (term, CallBudget::drained_at(ms(now)));
+        &mut self.0.get_or_insert_with(new_budget).1
     }
 }
 

@@ -291,9 +291,9 @@ impl LeaderReconciler {
     }
 
     /// Stores a session's fleet observation.
-    pub fn observe(&mut self, session: SessionId, fleet: FleetName, seen: ObservedFleet) {
+    pub fn observe(&mut self, session: SessionId, fleet: FleetName, observation: ObservedFleet) {
         self.resting.wake(&fleet);
-        self.term_state.observe(session, fleet, seen);
+        self.term_state.observe(session, fleet, observation);
     }
 
     /// Removes a session and its observations. Its leases remain until they expire.

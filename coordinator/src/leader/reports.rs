@@ -214,7 +214,7 @@ impl SessionReports {
         if self.missing == 0 {
             self.outcomes = None;
         }
-        let known = |(place, outcome): BatchedOutcome<LedgerMachine>| {
+        let settle_outcome = |(place, outcome): BatchedOutcome<LedgerMachine>| {
             let (number, token) = self.proposed[usize::try_from(place).unwrap_or(usize::MAX)];
             let answer = outcome.map_err(unrecorded)?.answer;
             let refused = match answer.result {
@@ -234,7 +234,7 @@ impl SessionReports {
                 refused: refused.unwrap_or_default(),
             })
         };
-        settled.into_iter().map(known).collect()
+        settled.into_iter().map(settle_outcome).collect()
     }
 }
 

@@ -71,14 +71,14 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<Streaming<wire::FromWorker>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
-        let shown = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
         let (to, outbox) = mpsc::channel(OUTBOX);
         let leader = Arc::clone(&self.leader);
         let incoming = request.into_inner();
         self.leader
             .tasks
             .spawn("worker-session", TaskPolicy::BACKGROUND, async move {
-                if let Err(status) = leader.serve_session(shown, incoming, &to).await {
+                if let Err(status) = leader.serve_session(certificate_name, incoming, &to).await {
                     // Ignore errors: the worker either receives the status or has disconnected.
                     let _ = to.send(Err(status)).await;
                 }
@@ -90,7 +90,7 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::FindLayersRequest>,
     ) -> Result<Response<wire::FindLayersResponse>, Status> {
-        let shown = peer_auth::worker(&self.leader.farm, &request)?;
+        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
         let wire::FindLayersRequest {
             keys,
             token,
@@ -107,7 +107,7 @@ impl Workers for WorkerService {
             .read()
             .await
             .map_err(|e| Status::unavailable(e.to_string()))?;
-        let cache = cache_of(&view, Seq::from_u64(token), shown.as_ref());
+        let cache = cache_of(&view, Seq::from_u64(token), certificate_name.as_ref());
         let layers = (first_step as usize..)
             .zip(&keys)
             .filter_map(|(step, key)| cache.get(step, &key.parse().ok()?))
@@ -120,8 +120,10 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::IssueTicketRequest>,
     ) -> Result<Response<wire::IssueTicketResponse>, Status> {
-        let shown = peer_auth::worker(&self.leader.farm, &request)?;
-        let issued = self.leader.issue_ticket(shown.as_ref(), request.get_ref());
+        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let issued = self
+            .leader
+            .issue_ticket(certificate_name.as_ref(), request.get_ref());
         issued.await.map(Response::new)
     }
 
@@ -141,16 +143,20 @@ impl Workers for WorkerService {
         request: tonic::Request<wire::ReserveCallRequest>,
     ) -> Result<Response<wire::ReserveCallResponse>, Status> {
         peer_auth::worker(&self.leader.farm, &request)?;
-        let asked = request.into_inner();
+        let params = request.into_inner();
         let unreadable = |_| Status::invalid_argument("a limit cannot be read");
-        let limits = asked.limits.iter().map(|limit| RateLimit::unpack(limit));
+        let limits = params.limits.iter().map(|limit| RateLimit::unpack(limit));
         let limits: Vec<RateLimit> = limits.collect::<Result<_, _>>().map_err(unreadable)?;
-        let heard = asked.heard.iter().map(|heard| LimitFeedback::unpack(heard));
-        let heard: Vec<LimitFeedback> = heard.collect::<Result<_, _>>().map_err(unreadable)?;
+        let feedback = params
+            .heard
+            .iter()
+            .map(|feedback| LimitFeedback::unpack(feedback));
+        let feedback: Vec<LimitFeedback> =
+            feedback.collect::<Result<_, _>>().map_err(unreadable)?;
         let term = self.leader.farm.leading();
         let term = term.ok_or_else(|| Status::unavailable("this member is not the leader"))?;
         let now = self.leader.clock.monotonic();
-        let rank = match (asked.first, asked.called) {
+        let rank = match (params.first, params.called) {
             (true, _) => CallerRank::First,
             (false, true) => CallerRank::Called,
             (false, false) => CallerRank::New,
@@ -158,10 +164,10 @@ impl Workers for WorkerService {
         let turn = {
             let mut calls = self.leader.calls();
             let budget = calls.of_term(term, now);
-            heard
+            feedback
                 .iter()
-                .for_each(|heard| budget.apply_feedback(heard, ms(now)));
-            budget.request_permit(&limits, rank, ms(now), asked.within_ms)
+                .for_each(|feedback| budget.apply_feedback(feedback, ms(now)));
+            budget.request_permit(&limits, rank, ms(now), params.within_ms)
         };
         let (reserved, again, wait_ms) = match turn {
             Ok(PermitDecision::Send(wait)) => (true, false, wait),
@@ -181,8 +187,10 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<Streaming<wire::ShellFromWorker>>,
     ) -> Result<Response<Self::ShellStream>, Status> {
-        let shown = peer_auth::worker(&self.leader.farm, &request)?;
-        let hears = self.leader.take_shell(shown.as_ref(), request.into_inner());
+        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let hears = self
+            .leader
+            .take_shell(certificate_name.as_ref(), request.into_inner());
         Ok(Response::new(Box::pin(ReceiverStream::new(hears.await?))))
     }
 
@@ -190,16 +198,16 @@ impl Workers for WorkerService {
         &self,
         request: tonic::Request<wire::ClaimLayerRequest>,
     ) -> Result<Response<wire::ClaimLayerResponse>, Status> {
-        let shown = peer_auth::worker(&self.leader.farm, &request)?;
-        let asked = request.into_inner();
-        let key = asked.key.parse();
+        let certificate_name = peer_auth::worker(&self.leader.farm, &request)?;
+        let params = request.into_inner();
+        let key = params.key.parse();
         let key = key.map_err(|_| Status::invalid_argument("the key is not a digest"))?;
-        let step = u16::try_from(asked.step);
+        let step = u16::try_from(params.step);
         let step = step.map_err(|_| Status::invalid_argument("there is no such step"))?;
         let view = self.leader.farm.read().await;
         let view = view.map_err(|err| Status::unavailable(err.to_string()))?;
-        let token = Seq::from_u64(asked.token);
-        let cache = cache_of(&view, token, shown.as_ref());
+        let token = Seq::from_u64(params.token);
+        let cache = cache_of(&view, token, certificate_name.as_ref());
         if let Some(layer) = cache.get(usize::from(step), &key) {
             return Ok(Response::new(wire::ClaimLayerResponse {
                 layer: layer.pack().into(),
@@ -220,16 +228,19 @@ impl Workers for WorkerService {
 fn cache_of<'v>(
     view: &'v Ledger,
     token: LeaseToken,
-    shown: Option<&CertificateName>,
+    certificate_name: Option<&CertificateName>,
 ) -> CacheView<'v> {
-    let is_own = |lease: &&Lease| shown.is_none_or(|shown| shown.name() == lease.worker.as_str());
+    let is_own = |lease: &&Lease| {
+        certificate_name
+            .is_none_or(|certificate_name| certificate_name.name() == lease.worker.as_str())
+    };
     view.cache_view(view.leases().get(&token).filter(is_own))
 }
 
 impl LeaderService {
     async fn serve_session(
         self: &Arc<Self>,
-        shown: Option<CertificateName>,
+        certificate_name: Option<CertificateName>,
         mut incoming: Streaming<wire::FromWorker>,
         to: &SessionOutbox,
     ) -> Result<(), Status> {
@@ -247,12 +258,12 @@ impl LeaderService {
         };
         let worker = WorkerName::new(hello.name.clone())
             .map_err(|err| Status::invalid_argument(err.to_string()))?;
-        if let Some(shown) = shown
-            && shown.name() != worker.as_str()
+        if let Some(certificate_name) = certificate_name
+            && certificate_name.name() != worker.as_str()
         {
             let message = format!(
                 "this connection presents the certificate of {}, but the worker's name is `{worker}`: each worker needs its own certificate",
-                shown.short()
+                certificate_name.short()
             );
             return Err(Status::permission_denied(message));
         }
@@ -394,43 +405,44 @@ impl LeaderService {
                         .iter()
                         .filter_map(|key| key.parse().ok())
                         .collect();
-                    let said = WorkerHeartbeat {
+                    let worker_update = WorkerHeartbeat {
                         cached,
                         held: beat.held.into_iter().map(Seq::from_u64).collect(),
                         obeyed: beat.obeyed,
                         leaving: beat.leaving,
                     };
-                    if self.reconciler().apply_heartbeat(id, said) {
+                    if self.reconciler().apply_heartbeat(id, worker_update) {
                         self.wake.notify_one();
                     }
                     self.reply_to_heartbeat(id, beat.number);
                 }
                 From::Report(report) => {
-                    let mut said = DecodedReport::read(&report)?;
-                    said.set_builder(worker);
-                    self.check_possession(worker, &mut said, &report.proof)
+                    let mut worker_update = DecodedReport::read(&report)?;
+                    worker_update.set_builder(worker);
+                    self.check_possession(worker, &mut worker_update, &report.proof)
                         .await;
-                    if let Some(outcome) = said.failure() {
+                    if let Some(outcome) = worker_update.failure() {
                         let view = self.farm.view();
                         let sessions = self.reconciler().term_state().schedule_sessions();
-                        let reviewed = review_failure(&view, said.token(), outcome, &sessions);
-                        said.replace_outcome(reviewed);
+                        let reviewed =
+                            review_failure(&view, worker_update.token(), outcome, &sessions);
+                        worker_update.replace_outcome(reviewed);
                     }
                     if let Err(TooNew { needed, present }) =
-                        self.farm.check_cluster_version(said.since())
+                        self.farm.check_cluster_version(worker_update.since())
                     {
                         let reason = format!(
                             "its pipeline needs cluster version {needed}, but the farm is at {present}: upgrade every member, or remove the new keys"
                         );
                         let details = Vec::new();
-                        said.replace_outcome(AttemptOutcome::Failed {
+                        worker_update.replace_outcome(AttemptOutcome::Failed {
                             reason,
                             details,
                             no_file: false,
                             commit: None,
                         });
                     }
-                    if let Some(image) = said.image().cloned() {
+                    if let Some(image) = worker_update.image().cloned() {
                         // The provenance is built from the ledger's layer records, so all of them
                         // must be committed first.
                         while !reports.idle() {
@@ -439,11 +451,12 @@ impl LeaderService {
                                 send_message(to, To::Ack(ack)).await?;
                             }
                         }
-                        said.replace_outcome(
-                            self.sign_provenance(worker, said.token(), image).await,
+                        worker_update.replace_outcome(
+                            self.sign_provenance(worker, worker_update.token(), image)
+                                .await,
                         );
                     }
-                    reports.push(said);
+                    reports.push(worker_update);
                 }
                 From::Observation(observation) => self.note_observation(id, worker, observation),
             }
@@ -498,8 +511,10 @@ impl LeaderService {
             return;
         };
         let view = self.farm.view();
-        let known = view.fleets().get(&fleet);
-        if !known.is_some_and(|known| view.works_for(worker.as_str(), &known.spec.team)) {
+        let fleet_record = view.fleets().get(&fleet);
+        if !fleet_record
+            .is_some_and(|fleet_record| view.works_for(worker.as_str(), &fleet_record.spec.team))
+        {
             return;
         }
         let mut reconciler = self.reconciler();

@@ -90,7 +90,7 @@ impl LeaderService {
         let has_placement = view.has(Feature::Placement);
         let team = view.current_team(&scope.team).clone();
         let placement = view.placement_of_shell(&scope);
-        let found = self.reconciler().term_state().shell_worker(
+        let shell_worker = self.reconciler().term_state().shell_worker(
             &view,
             (&team, &placement),
             arch,
@@ -98,7 +98,7 @@ impl LeaderService {
             near,
         );
         drop(view);
-        let (session, worker) = found.ok_or_else(|| {
+        let (session, worker) = shell_worker.ok_or_else(|| {
             let mut message = format!(
                 "no connected worker can bake this recipe for {arch} and team `{team}`, so none can open a shell"
             );
@@ -127,8 +127,8 @@ impl LeaderService {
         fleet: FleetName,
         order: wire::open_shell::Diagnosis,
     ) -> Result<ShellEnd, Status> {
-        let found = self.reconciler().term_state().watcher(&fleet);
-        let (session, worker) = found.ok_or_else(|| {
+        let watcher = self.reconciler().term_state().watcher(&fleet);
+        let (session, worker) = watcher.ok_or_else(|| {
             let message = format!("no worker is watching fleet `{fleet}`");
             status::error(Code::Unavailable, "NO_WORKER", message)
         })?;
@@ -163,7 +163,7 @@ impl LeaderService {
     /// Handles a worker's callback and returns the stream of its input.
     pub(super) async fn take_shell(
         &self,
-        shown: Option<&CertificateName>,
+        certificate_name: Option<&CertificateName>,
         mut from: Streaming<wire::ShellFromWorker>,
     ) -> Result<mpsc::Receiver<Result<wire::ShellToWorker, Status>>, Status> {
         let first = timeout(&*self.clock, ANSWER, from.message()).await;
@@ -176,7 +176,7 @@ impl LeaderService {
         let waiting = self.shells.waiting().by_id.remove(&id);
         let (worker, waits) =
             waiting.ok_or_else(|| Status::not_found("no client is waiting for this shell"))?;
-        if shown.is_some_and(|shown| shown.name() != worker) {
+        if certificate_name.is_some_and(|certificate_name| certificate_name.name() != worker) {
             return Err(Status::permission_denied(
                 "this shell was requested from another worker",
             ));

@@ -67,7 +67,7 @@ impl TermState {
         if self.term == term {
             return Vec::new();
         }
-        let ended = self.sessions.keys().copied().collect();
+        let ended_sessions = self.sessions.keys().copied().collect();
         let next = self.next;
         *self = TermState {
             term,
@@ -75,7 +75,7 @@ impl TermState {
             next,
             ..TermState::default()
         };
-        ended
+        ended_sessions
     }
 
     /// The term that this state belongs to.
@@ -134,17 +134,17 @@ impl TermState {
     pub(super) fn record_held_leases(
         &mut self,
         id: SessionId,
-        held: &BTreeSet<LeaseToken>,
+        held_leases: &BTreeSet<LeaseToken>,
         obeyed: u64,
     ) -> bool {
         let Some(connected) = self.sessions.get_mut(&id) else {
             return false;
         };
         let before = connected.over.len();
-        let heard = |told: u64| told <= obeyed;
+        let is_acknowledged = |told_at: u64| told_at <= obeyed;
         connected
             .over
-            .retain(|token, told| !heard(*told) || held.contains(token));
+            .retain(|token, told_at| !is_acknowledged(*told_at) || held_leases.contains(token));
         connected.over.len() < before
     }
 
@@ -189,8 +189,8 @@ impl TermState {
     pub(super) fn drop_foreign_observations(&mut self, view: &Ledger, due: &BTreeSet<&FleetName>) {
         let sessions = &self.sessions;
         self.seen.retain(|fleet, seen| {
-            let known = view.fleets().get(fleet).zip(sessions.get(&seen.by));
-            known.is_none_or(|(fleet, by)| {
+            let fleet_session = view.fleets().get(fleet).zip(sessions.get(&seen.by));
+            fleet_session.is_none_or(|(fleet, by)| {
                 view.works_for(by.session.worker.as_str(), &fleet.spec.team)
                     && (!due.contains(&fleet.spec.name)
                         || by.session.features.supports(view.fleet_features(fleet)))
@@ -254,8 +254,8 @@ impl TermState {
 
     /// Time since a worker incarnation was last heard from, within this term.
     pub fn silence(&self, worker: &WorkerName, incarnation: u64, now: Duration) -> Duration {
-        let heard = self.heard.get(&(worker.clone(), incarnation)).copied();
-        now.saturating_sub(heard.unwrap_or(self.since))
+        let last_heard = self.heard.get(&(worker.clone(), incarnation)).copied();
+        now.saturating_sub(last_heard.unwrap_or(self.since))
     }
 
     /// Sessions that have been unresponsive for the given time.

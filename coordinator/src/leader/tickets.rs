@@ -20,13 +20,13 @@ use super::term_state::TermState;
 const TICKET_LIFE: Duration = Duration::from_secs(15 * 60);
 
 impl LeaderService {
-    /// Answers `Workers.IssueTicket`. `shown` is the caller's certificate, if the farm has TLS.
+    /// Answers `Workers.IssueTicket`. `certificate_name` is the caller's certificate, if the farm has TLS.
     pub(super) async fn issue_ticket(
         &self,
-        shown: Option<&CertificateName>,
-        asked: &wire::IssueTicketRequest,
+        certificate_name: Option<&CertificateName>,
+        request: &wire::IssueTicketRequest,
     ) -> Result<wire::IssueTicketResponse, Status> {
-        let issued = self.sign_ticket(shown, asked).await;
+        let issued = self.sign_ticket(certificate_name, request).await;
         let result = if issued.is_ok() { "issued" } else { "refused" };
         self.meters.tickets.with(&[result]).inc();
         issued
@@ -34,10 +34,10 @@ impl LeaderService {
 
     async fn sign_ticket(
         &self,
-        shown: Option<&CertificateName>,
-        asked: &wire::IssueTicketRequest,
+        certificate_name: Option<&CertificateName>,
+        request: &wire::IssueTicketRequest,
     ) -> Result<wire::IssueTicketResponse, Status> {
-        let holder = asked.public_key.parse::<GuestPublicKey>();
+        let holder = request.public_key.parse::<GuestPublicKey>();
         let holder = holder.map_err(Status::invalid_argument)?;
         // A deposed leader must not vouch for a lease that has ended.
         let view = self.farm.read().await;
@@ -50,9 +50,11 @@ impl LeaderService {
                 "tickets need cluster version 4",
             ));
         }
-        let worker = shown.map_or(asked.worker.as_str(), |shown| shown.name());
-        let found = entitlement(&view, self.reconciler().term_state(), worker, asked);
-        let Some((fleet, purpose)) = found else {
+        let worker = certificate_name.map_or(request.worker.as_str(), |certificate_name| {
+            certificate_name.name()
+        });
+        let granted_access = entitlement(&view, self.reconciler().term_state(), worker, request);
+        let Some((fleet, purpose)) = granted_access else {
             return Err(Status::permission_denied(format!(
                 "worker `{worker}` neither watches that fleet nor holds a lease on it"
             )));
@@ -82,17 +84,17 @@ pub(super) fn entitlement<'v>(
     view: &'v Ledger,
     term_state: &TermState,
     worker: &str,
-    asked: &wire::IssueTicketRequest,
+    request: &wire::IssueTicketRequest,
 ) -> Option<(&'v FleetSpec, TicketPurpose)> {
-    let fleet = &view.fleets().get(asked.fleet.as_str())?.spec;
-    if asked.token == 0 {
+    let fleet = &view.fleets().get(request.fleet.as_str())?.spec;
+    if request.token == 0 {
         let mut sessions = term_state.sessions().map(|(_, connected)| connected);
         let own = sessions.find(|connected| connected.session.worker.as_str() == worker)?;
         let watches = own.watching.iter().any(|one| one.fleet.name == fleet.name);
         let may = watches && view.works_for(worker, &fleet.team);
         return may.then_some((fleet, TicketPurpose::Watch));
     }
-    let token = Seq::from_u64(asked.token);
+    let token = Seq::from_u64(request.token);
     let (leased, purpose) = view.leased_fleet(token)?;
     let is_own = view.leases().get(&token)?.worker.as_str() == worker;
     (is_own && *leased == fleet.name).then_some((fleet, purpose))

@@ -173,8 +173,9 @@ impl<T> PipelinedWrites<T> {
     }
 
     fn commands(&self, numbers: &[u64]) -> Vec<(u64, EncodedCommand)> {
-        let found = |number: &u64| Some((*number, self.pending.get(number)?.command.clone()));
-        numbers.iter().filter_map(found).collect()
+        let pending_command =
+            |number: &u64| Some((*number, self.pending.get(number)?.command.clone()));
+        numbers.iter().filter_map(pending_command).collect()
     }
 
     fn start_forwarding(
@@ -212,9 +213,9 @@ impl<T> PipelinedWrites<T> {
                     continue;
                 }
             }
-            let done = self.handle_outcomes(outcomes);
-            if !done.is_empty() {
-                return done;
+            let completions = self.handle_outcomes(outcomes);
+            if !completions.is_empty() {
+                return completions;
             }
         }
     }
@@ -224,7 +225,7 @@ impl<T> PipelinedWrites<T> {
         outcomes: Vec<BatchedOutcome<LedgerMachine>>,
     ) -> Vec<(T, Result<AppliedWrite, WriteError>)> {
         let now = self.farm.clock.monotonic();
-        let mut done = Vec::with_capacity(outcomes.len());
+        let mut completions = Vec::with_capacity(outcomes.len());
         for (number, outcome) in outcomes {
             let Some(pending) = self.pending.get(&number) else {
                 continue;
@@ -244,11 +245,11 @@ impl<T> PipelinedWrites<T> {
             };
             if let Some(pending) = self.pending.remove(&number) {
                 self.bytes -= pending.command.body.len();
-                done.push((pending.tag, result));
+                completions.push((pending.tag, result));
             }
         }
         self.schedule_retry();
-        done
+        completions
     }
 
     fn schedule_retry(&mut self) {
@@ -308,14 +309,14 @@ impl LeaderBatch {
         }
         let mut outcomes = Vec::new();
         self.outcomes.recv_many(&mut outcomes, self.count).await;
-        let told = |(place, outcome): BatchedOutcome<LedgerMachine>| {
+        let to_result = |(place, outcome): BatchedOutcome<LedgerMachine>| {
             let result = match outcome {
                 Ok(applied) => write_result(applied.answer.seq, applied.answer.result),
                 Err(error) => Err(final_error(error)),
             };
             (usize::try_from(place).unwrap_or(usize::MAX), result)
         };
-        outcomes.into_iter().map(told).collect()
+        outcomes.into_iter().map(to_result).collect()
     }
 }
 

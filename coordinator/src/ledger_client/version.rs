@@ -18,7 +18,7 @@ pub struct TooNew {
 
 /// Checks that all members that may have to apply a command support the version that it needs.
 /// Until the first cluster version is set, no member is known to be older than the versions in
-/// `heard`, so a new farm accepts everything from the start.
+/// `member_versions`, so a new farm accepts everything from the start.
 ///
 /// Workers' reports and streamed submissions are not checked, because their kinds belong to version
 /// 1.
@@ -27,14 +27,14 @@ pub struct TooNew {
 /// [`TooNew`].
 pub fn check(
     ledger: &Ledger,
-    heard: impl Fn() -> BTreeMap<u64, u32>,
+    member_versions: impl Fn() -> BTreeMap<u64, u32>,
     needed: u32,
 ) -> Result<(), TooNew> {
     if needed <= 1 {
         return Ok(());
     }
     let present = match ledger.farm().version {
-        0 => heard().values().copied().min().unwrap_or(VERSION),
+        0 => member_versions().values().copied().min().unwrap_or(VERSION),
         decided => decided,
     };
     if needed <= present {

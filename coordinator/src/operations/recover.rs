@@ -141,7 +141,7 @@ pub fn inspect_survivor(
 /// [`RecoverError`]. The member is unchanged until the log is written.
 pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, RecoverError> {
     let (_lock, mut log) = open_log(directory, clock)?;
-    let found = survivor_state(&log)?;
+    let survivor = survivor_state(&log)?;
     let root = TreeRoot::new(directory.to_owned(), TreeOptions::default());
     let snapshot_store =
         SnapshotStore::open(directory.join("snapshots")).map_err(RecoverError::Snapshot)?;
@@ -154,13 +154,13 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
     let now_ms = replay(&log, old.mark(), &mut machine, &mut replayed)?;
     if machine.view().farm().name.is_empty() {
         return Err(RecoverError::Empty {
-            member: found.member,
+            member: survivor.member,
         });
     }
-    let kept = machine.view().seq();
+    let kept_seq = machine.view().seq();
     let cluster = ClusterId {
-        farm: farm_of(&found.cluster).to_owned(),
-        epoch: kept.next_epoch(clock.wall()),
+        farm: farm_of(&survivor.cluster).to_owned(),
+        epoch: kept_seq.next_epoch(clock.wall()),
         nonce: u32::from_le_bytes(oast_daemon::random::bytes()),
     };
     machine.begin_epoch(cluster.epoch);
@@ -171,7 +171,7 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
     let view = machine.view();
 
     let mark = AppliedMark {
-        position: new_log_start(found.last, cluster.epoch),
+        position: new_log_start(survivor.last, cluster.epoch),
         now_ms,
     };
     let old_dir = log.meta().map_or("", |meta| &meta.state_dir);
@@ -201,11 +201,11 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
     drop(old);
 
     let conf_state = ConfState {
-        voters: vec![found.member],
+        voters: vec![survivor.member],
         ..ConfState::default()
     };
     let (stamp, members) = log.meta().map_or_else(Default::default, |meta| {
-        let members = meta.members.survivor(found.member);
+        let members = meta.members.survivor(survivor.member);
         (meta.identity.stamp, members)
     });
     let header = SnapshotHeader {
@@ -221,7 +221,7 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
         .map_err(RecoverError::Snapshot)?;
     let identity = MemberIdentity {
         cluster: cluster.to_string(),
-        member: found.member,
+        member: survivor.member,
         stamp,
     };
     drop(state);
@@ -238,9 +238,9 @@ pub fn recover(directory: &Path, clock: &dyn Clock) -> Result<RecoveredMember, R
         .keep_only(&file)
         .map_err(RecoverError::Snapshot)?;
     Ok(RecoveredMember {
-        found,
+        found: survivor,
         cluster,
-        kept,
+        kept: kept_seq,
         begun: view.seq(),
         history_lost,
     })

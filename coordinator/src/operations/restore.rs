@@ -144,13 +144,13 @@ pub(crate) fn restore_with(
 ) -> Result<RestoredMember, RestoreError> {
     check(plan)?;
     let (contents, mut machine) = inspect::read(&plan.file).map_err(RestoreError::File)?;
-    let kept = Seq::from_u64(contents.header.seq);
-    let cluster = cluster(plan, &contents, kept, clock)?;
+    let kept_seq = Seq::from_u64(contents.header.seq);
+    let cluster = cluster(plan, &contents, kept_seq, clock)?;
     machine.begin_epoch(cluster.epoch);
     change(&mut machine);
     // Brings the digest up to date; the whole state is written anyway.
     let _ = machine.take_changes();
-    let begun = machine.view().seq();
+    let first_seq = machine.view().seq();
     let new = !plan.directory.exists();
     let staging = plan.directory.join(STAGING);
     let built = disk::remove(&staging)
@@ -169,8 +169,8 @@ pub(crate) fn restore_with(
     Ok(RestoredMember {
         contents,
         cluster,
-        kept,
-        begun,
+        kept: kept_seq,
+        begun: first_seq,
     })
 }
 
@@ -226,7 +226,7 @@ pub(crate) fn new_cluster(header: &BackupHeader, clock: &dyn Clock) -> ClusterId
 fn cluster(
     plan: &RestorePlan,
     contents: &BackupContents,
-    kept: Seq,
+    kept_seq: Seq,
     clock: &dyn Clock,
 ) -> Result<ClusterId, RestoreError> {
     let farm = &contents.header.farm;
@@ -235,8 +235,8 @@ fn cluster(
     };
     let problem = if cluster.farm != *farm {
         format!("the file belongs to farm {farm}")
-    } else if cluster.epoch <= kept.epoch() {
-        format!("the file is already at epoch {}", kept.epoch())
+    } else if cluster.epoch <= kept_seq.epoch() {
+        format!("the file is already at epoch {}", kept_seq.epoch())
     } else if Seq::epoch_start(cluster.epoch).is_none() {
         "its epoch is out of range".to_owned()
     } else {

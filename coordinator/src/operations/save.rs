@@ -87,26 +87,26 @@ pub fn save<W: Write>(
     };
     let records = StateView::records(ledger);
     let mut writer = BackupWriter::begin(out, &header, records).map_err(SaveError::Write)?;
-    let wanted = published.history;
+    let target_position = published.history;
     let mut reached = HistoryTail::default();
-    while reached.last < wanted.last {
+    while reached.last < target_position.last {
         let records = history
             .read(reached.last + 1, HISTORY_BYTES)
             .map_err(SaveError::History)?;
         if records.is_empty() {
             return Err(SaveError::Incomplete {
                 reached: reached.last,
-                wanted: wanted.last,
+                wanted: target_position.last,
             });
         }
         // Records appended since then belong to a later state.
-        let belong = usize::try_from(wanted.last - reached.last).unwrap_or(usize::MAX);
+        let belong = usize::try_from(target_position.last - reached.last).unwrap_or(usize::MAX);
         for record in records.iter().take(belong) {
             reached = reached.then(record);
             writer.history(record).map_err(SaveError::Write)?;
         }
     }
-    if reached != wanted {
+    if reached != target_position {
         return Err(SaveError::Damaged);
     }
     writer.finish().map_err(SaveError::Write)

@@ -43,8 +43,8 @@ impl StoreMarkers {
         let now = fs::metadata(&own)?.modified()?;
         let is_fresh = |member: &u64| {
             let mark = fs::metadata(self.folder.join(member.to_string()));
-            let written = mark.and_then(|mark| mark.modified());
-            written.is_ok_and(|at| now.duration_since(at).unwrap_or_default() < FRESH)
+            let modified_at = mark.and_then(|mark| mark.modified());
+            modified_at.is_ok_and(|at| now.duration_since(at).unwrap_or_default() < FRESH)
         };
         let missing = others.iter().filter(|member| !is_fresh(member));
         Ok(missing.copied().collect())
@@ -86,9 +86,9 @@ pub(super) fn peers_with_markers(farm: &LedgerClient) -> Vec<u64> {
     if !view.farm().name.is_empty() && !view.has(Feature::SharedStoreCheck) {
         return Vec::new();
     }
-    let mut answered: Vec<u64> = farm.status().borrow().answered.clone();
-    answered.retain(|member| *member != farm.handle().member());
-    answered
+    let mut responsive_members: Vec<u64> = farm.status().borrow().answered.clone();
+    responsive_members.retain(|member| *member != farm.handle().member());
+    responsive_members
 }
 
 #[cfg(test)]

@@ -81,9 +81,9 @@ impl SpaceMonitor {
 
     /// Bytes available to this process.
     fn free(&self) -> Result<u64, FileIoError> {
-        let found = statvfs(&self.directory)
+        let stats = statvfs(&self.directory)
             .map_err(|errno| disk::at("check the free space in", &self.directory)(errno.into()))?;
-        Ok(found.f_bavail.saturating_mul(found.f_frsize))
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
     /// Creates the ballast file if there is room for it.
@@ -93,15 +93,15 @@ impl SpaceMonitor {
         if there || free < self.reserve + self.reserve / 4 + SET_ASIDE {
             return Ok(());
         }
-        let made = File::create(&path).and_then(|file| {
+        let create_result = File::create(&path).and_then(|file| {
             fallocate(&file, FallocateFlags::empty(), 0, SET_ASIDE).map_err(io::Error::from)
         });
-        if made.is_err() {
+        if create_result.is_err() {
             // A file system without preallocation gets no ballast. A partial file would only waste
             // space.
             let _ = fs::remove_file(&path);
         }
-        made.map_err(disk::at("reserve space in", &path))
+        create_result.map_err(disk::at("reserve space in", &path))
     }
 
     /// Checks the free space until shutdown.

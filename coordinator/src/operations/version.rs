@@ -25,11 +25,11 @@ pub fn members(farm: &LedgerClient) -> BTreeMap<u64, Option<u32>> {
 
 fn supported_by_member(
     status: &ReplicaStatus,
-    heard: &BTreeMap<u64, u32>,
+    member_versions: &BTreeMap<u64, u32>,
 ) -> BTreeMap<u64, Option<u32>> {
     let members = status.voters.iter().chain(&status.learners);
     members
-        .map(|member| (*member, heard.get(member).copied()))
+        .map(|member| (*member, member_versions.get(member).copied()))
         .collect()
 }
 

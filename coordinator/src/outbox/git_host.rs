@@ -73,8 +73,8 @@ fn commit_state(run: &ReportedRun) -> CommitState {
 }
 
 fn check(run: &ReportedRun, status: CommitStatus) -> CheckReport {
-    let found = delivery::annotations(run).into_iter();
-    let annotations = found.map(|it| CheckAnnotation {
+    let source_annotations = delivery::annotations(run).into_iter();
+    let annotations = source_annotations.map(|it| CheckAnnotation {
         path: it.path,
         line: it.line,
         title: status.context.clone(),

@@ -200,10 +200,10 @@ impl SmtpReply {
         self
     }
 
-    /// Fails unless the code is of the same class as `wanted`.
-    fn require(self, wanted: u16, what: &str) -> Result<SmtpReply, AttemptFailure> {
+    /// Fails unless the code is of the same class as `expected_code`.
+    fn require(self, expected_code: u16, what: &str) -> Result<SmtpReply, AttemptFailure> {
         let failure = match self.code / 100 {
-            class if class == wanted / 100 => return Ok(self),
+            class if class == expected_code / 100 => return Ok(self),
             5 => DeliveryFailure::Misconfigured,
             _ => DeliveryFailure::Unavailable,
         };

@@ -238,9 +238,12 @@ impl SecretStore {
         failure.map_or(Ok(()), Err)
     }
 
-    async fn store_first_key(&self, found: Option<PrivateKeyFile>) -> Result<(), SecretError> {
-        let generated = found.is_none();
-        let key = found.map_or_else(PrivateKeyFile::generate, Ok)?;
+    async fn store_first_key(
+        &self,
+        existing_key: Option<PrivateKeyFile>,
+    ) -> Result<(), SecretError> {
+        let generated = existing_key.is_none();
+        let key = existing_key.map_or_else(PrivateKeyFile::generate, Ok)?;
         let encrypted = self.encrypt(PLACE, key.pem.expose()).await?;
         let command = key.command(encrypted, KeyChangeCause::First);
         if self.write(command).await?.answer == CommandReply::Done {

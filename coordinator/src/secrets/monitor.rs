@@ -60,14 +60,14 @@ impl SecretStore {
 
     /// Compares this member's keys with the ledger. Reads no file.
     pub fn findings(&self, view: &Ledger) -> SecretFindings {
-        let mut found = SecretFindings::default();
+        let mut findings = SecretFindings::default();
         if !view.has(Feature::ReplicatedSecrets) || needs_import(view) {
             let problem = self.folder_problem.lock();
-            found.files = problem.unwrap_or_else(PoisonError::into_inner).clone();
+            findings.files = problem.unwrap_or_else(PoisonError::into_inner).clone();
         }
         if let Some(key) = self.missing_farm_key(view) {
-            found.encryption_key = Some(SecretError::NoEncryptionKey(key.clone()).to_string());
-            return found;
+            findings.encryption_key = Some(SecretError::NoEncryptionKey(key.clone()).to_string());
+            return findings;
         }
         let preferred = self.keys.preferred();
         let farm_key = view.keyring().encryption_key.as_ref();
@@ -75,9 +75,9 @@ impl SecretStore {
         for (id, value) in view.secret_values().iter() {
             if self.keys.has(&value.key) {
                 uses_old_key |= value.key != preferred;
-            } else if found.encryption_key.is_none() {
+            } else if findings.encryption_key.is_none() {
                 let secret = describe(id);
-                found.encryption_key = Some(format!(
+                findings.encryption_key = Some(format!(
                     "this member lacks key {}, which encrypted {secret}: list its file in `old_secrets_key_files`, or set the secret again",
                     value.key
                 ));
@@ -86,25 +86,25 @@ impl SecretStore {
         if let Some(authority) = &view.keyring().instance_authority {
             let key = &authority.private_key.key;
             uses_old_key |= self.keys.has(key) && *key != preferred;
-            if !self.keys.has(key) && found.encryption_key.is_none() {
-                found.encryption_key = Some(format!(
+            if !self.keys.has(key) && findings.encryption_key.is_none() {
+                findings.encryption_key = Some(format!(
                     "this member lacks key {key}, which encrypted the instance authority: list its file in `old_secrets_key_files`, and run `oast operator keys reencrypt`"
                 ));
             }
         }
         if uses_old_key {
-            found.warnings.push(
+            findings.warnings.push(
                 "the farm still uses a different encryption key from this member's `secrets_key_file`: once all members have that file, run `oast operator keys reencrypt`, and keep the previous key until then".to_owned(),
             );
         }
         let has_key = view.keyring().private_key.is_some();
         let configured = self.configured_key.as_ref();
         if has_key && configured.is_some_and(|key| !key.is_recorded(view)) {
-            found.warnings.push(
+            findings.warnings.push(
                 "`signing_key_file` differs from the farm's signing key: adopt it with `oast operator keys rotate`".to_owned(),
             );
         }
-        found
+        findings
     }
 
     /// Publishes the findings until shutdown.
@@ -124,14 +124,14 @@ impl SecretStore {
         let mut saved_key = None;
         loop {
             let (view, now) = (self.farm.view(), clock.monotonic());
-            let found = self.findings(&view);
-            match found.problems().as_slice() {
+            let findings = self.findings(&view);
+            match findings.problems().as_slice() {
                 [] => health.ready(),
                 all => health.degraded(all.join("; ")),
             }
             let kinds = [
-                ("encryption_key", &found.encryption_key),
-                ("files", &found.files),
+                ("encryption_key", &findings.encryption_key),
+                ("files", &findings.files),
             ];
             for (kind, problem) in kinds {
                 problems.with(&[kind]).set(u64::from(problem.is_some()));
@@ -147,9 +147,9 @@ impl SecretStore {
                 vault_problems.with(&[team, "sync"]).set(failing);
                 vault_problems.with(&[team, "skipped"]).set(skipped);
             }
-            if found != logged || now >= next_warning {
-                log(&found, &logged);
-                (logged, next_warning) = (found, now + AGAIN);
+            if findings != logged || now >= next_warning {
+                log(&findings, &logged);
+                (logged, next_warning) = (findings, now + AGAIN);
             }
             if self.missing_farm_key(&view).is_some() && now >= next_transfer && self.step_down() {
                 next_transfer = now + AGAIN;
@@ -200,15 +200,15 @@ fn count_vault_problems(view: &Ledger) -> BTreeMap<String, (u64, u64)> {
     counts
 }
 
-fn log(found: &SecretFindings, before: &SecretFindings) {
-    let problems = found.problems();
+fn log(findings: &SecretFindings, before: &SecretFindings) {
+    let problems = findings.problems();
     if problems.is_empty() && !before.problems().is_empty() {
         info!("Secrets and the signing key can be used again.");
     }
     for why in problems {
         warn!(%why, "Secrets or the signing key cannot be used.");
     }
-    for why in &found.warnings {
+    for why in &findings.warnings {
         warn!(%why, "A key setting needs attention.");
     }
 }

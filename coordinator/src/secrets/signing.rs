@@ -84,9 +84,9 @@ impl PrivateKeyFile {
 
 impl SigningKeySource for SecretStore {
     fn signing_key(&self) -> Result<Arc<SigningKey>, String> {
-        let found = self.current_key(&self.farm.view());
-        found
-            .map(|found| found.key)
+        let current_key = self.current_key(&self.farm.view());
+        current_key
+            .map(|current_key| current_key.key)
             .map_err(|err| chain(&err).to_string())
     }
 }

@@ -224,7 +224,7 @@ impl VaultSync {
     async fn sync(&mut self, now: Timestamp) {
         self.secrets.farm.view().follow_rename(&mut self.vault.team);
         let checked = self.vault.check_team(&self.secrets.farm.view());
-        let listed = match checked {
+        let listing = match checked {
             Ok(()) => self.vault.source.list().await,
             Err(why) => {
                 // The status must not show a successor the names of the secrets.
@@ -233,7 +233,7 @@ impl VaultSync {
             }
         };
         let vault = self.vault.host.clone();
-        let error = match listed {
+        let error = match listing {
             Ok(entries) => {
                 let (of_fleets, of_team) = entries.into_iter().partition(VaultEntry::is_for_fleet);
                 let mut skipped = self.mirror(of_team, now).await;
@@ -327,8 +327,8 @@ impl VaultSync {
             (new, _) => new.is_some(),
         };
         if is_replicated && is_from_vault && record.is_some_and(ends_earlier) {
-            let written = self.secrets.maintain(follow()).await;
-            written.map_err(|err| err.to_string())?;
+            let write_result = self.secrets.maintain(follow()).await;
+            write_result.map_err(|err| err.to_string())?;
         }
         let (value, _) = self.vault.source.value(&entry.name).await?;
         // The team may have been replaced while the vault answered.
@@ -337,15 +337,16 @@ impl VaultSync {
         let key = (team.clone(), name.clone());
         let reading = move |secrets: &SecretStore| secrets.get(&key.0, &key.1);
         // A value that cannot be read is set again, if this member can encrypt.
-        let known = match is_replicated && has_value {
+        let stored_value = match is_replicated && has_value {
             true => reading(&self.secrets),
             false => self.secrets.blocking("read-secret", reading).await,
         };
-        let is_same = matches!(known, Ok(Some(known)) if known.matches(value.expose()));
+        let is_same =
+            matches!(stored_value, Ok(Some(stored_value)) if stored_value.matches(value.expose()));
         if is_from_vault && is_same {
             if needs_origin {
-                let written = self.secrets.maintain(follow()).await;
-                written.map_err(|err| err.to_string())?;
+                let write_result = self.secrets.maintain(follow()).await;
+                write_result.map_err(|err| err.to_string())?;
             }
             return Ok(());
         }
@@ -399,7 +400,7 @@ impl VaultSync {
             request_id: Some(random::request_id()),
             command,
         };
-        let written = self.secrets.farm.write(&request).await?;
+        let write_result = self.secrets.farm.write(&request).await?;
         info!(%by, %team, secret = %name, "A secret was {what}.");
         self.secrets.notes.add(AuditRecord {
             who: by,
@@ -408,7 +409,7 @@ impl VaultSync {
             team: Some(team.clone()),
             ..AuditRecord::default()
         });
-        Ok(written.answer)
+        Ok(write_result.answer)
     }
 
     /// Records the status if it has changed or grown old. Causes are not compared, because they can

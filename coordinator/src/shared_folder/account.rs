@@ -110,17 +110,17 @@ pub(crate) fn claim_account(
     backend: &dyn StoreBackend,
     cluster: &str,
 ) -> Result<String, FolderFault> {
-    let found = StoreLabel::owned(&new_id(), cluster).write_first(backend);
-    let found = found.map_err(|err| FolderFault::of_backend(backend, &err))?;
-    let found = found.ok_or_else(|| {
+    let label = StoreLabel::owned(&new_id(), cluster).write_first(backend);
+    let label = label.map_err(|err| FolderFault::of_backend(backend, &err))?;
+    let label = label.ok_or_else(|| {
         let advice = format!("its blob `{ID_OBJECT}` contains no ID; delete that blob");
         FolderFault::of_account(FolderState::Failing, &backend.location(), &advice)
     })?;
-    if found.owner.is_none() {
-        take_over_account(backend, &found.id, cluster)?;
+    if label.owner.is_none() {
+        take_over_account(backend, &label.id, cluster)?;
     }
-    verify_account(backend, &found.id, cluster)?;
-    Ok(found.id)
+    verify_account(backend, &label.id, cluster)?;
+    Ok(label.id)
 }
 
 /// Makes a container with the recorded id this cluster's. Returns whether it was not before. Blocks.
@@ -133,8 +133,8 @@ pub(crate) fn take_over_account(
     if require_id(backend, recorded)? == own {
         return Ok(false);
     }
-    let written = own.write(backend, WriteCondition::Always);
-    written.map_err(|err| FolderFault::of_backend(backend, &err))?;
+    let write_result = own.write(backend, WriteCondition::Always);
+    write_result.map_err(|err| FolderFault::of_backend(backend, &err))?;
     Ok(true)
 }
 

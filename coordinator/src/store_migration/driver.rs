@@ -86,14 +86,14 @@ impl MigrationDriver {
             from: migration.phase,
             members,
         };
-        let written = farm.write_as_leader(Command::PlaceStore(advance)).await?;
+        let write_result = farm.write_as_leader(Command::PlaceStore(advance)).await?;
         self.progress.lock().problem.clear();
         info!(
             phase = migration.phase.name(),
             "The store's migration has completed a phase."
         );
         // Only spares the next turn a stale view, whose proposal the ledger would refuse.
-        let _ = farm.wait_for_applied(written.seq).await;
+        let _ = farm.wait_for_applied(write_result.seq).await;
         Ok(())
     }
 

@@ -119,8 +119,8 @@ impl MigrationFollower {
     fn install(&mut self, migration: &StoreMigration) -> Result<(), MigrationError> {
         let (parts, phase) = (&self.parts, migration.phase);
         let is_mirrored = matches!(phase, MigrationPhase::Copying | MigrationPhase::Switching);
-        let wanted = is_mirrored.then_some((migration.id, phase));
-        if wanted == self.mirrored {
+        let desired_mirror = is_mirrored.then_some((migration.id, phase));
+        if desired_mirror == self.mirrored {
             return Ok(());
         }
         let folder = Arc::clone(&parts.folder);
@@ -134,7 +134,7 @@ impl MigrationFollower {
         };
         let replaced = parts.artifacts.replace_backend(backend, &parts.local)?;
         self.replaced.push(replaced);
-        self.mirrored = wanted;
+        self.mirrored = desired_mirror;
         Ok(())
     }
 
@@ -155,9 +155,9 @@ impl MigrationFollower {
         let identity = farm.view().farm().store.clone();
         let id = identity.map(|identity| identity.artifacts);
         let marking = move || {
-            let found = folder.get("store-id")?;
-            match found.zip(id) {
-                Some(((_, found), id)) if found.trim_ascii() == id.as_bytes() => {
+            let stored_id = folder.get("store-id")?;
+            match stored_id.zip(id) {
+                Some(((_, stored_id), id)) if stored_id.trim_ascii() == id.as_bytes() => {
                     folder.put(MOVED_TO, line.into(), WriteCondition::Always)
                 }
                 _ => Ok(()),

@@ -309,45 +309,45 @@ async fn perform_action(
     };
     Ok(match act {
         PageAction::CancelRun => {
-            let asked = v1::CancelRunRequest {
+            let request = v1::CancelRunRequest {
                 request_id,
                 run: sent.on,
                 reason,
             };
             let run = api
-                .cancel_run(visitor.api_request(asked))
+                .cancel_run(visitor.api_request(request))
                 .await?
                 .into_inner();
             format!("/runs/{}", run.id)
         }
         PageAction::PermitRun => {
-            let asked = v1::PermitRunRequest {
+            let request = v1::PermitRunRequest {
                 request_id,
                 run: sent.on,
             };
-            let run = api.permit_run(visitor.api_request(asked)).await?;
+            let run = api.permit_run(visitor.api_request(request)).await?;
             format!("/runs/{}", run.into_inner().id)
         }
         PageAction::RetryRun => {
-            let asked = v1::RetryRunRequest {
+            let request = v1::RetryRunRequest {
                 request_id,
                 run: sent.on,
                 ..v1::RetryRunRequest::default()
             };
             let run = api
-                .retry_run(visitor.api_request(asked))
+                .retry_run(visitor.api_request(request))
                 .await?
                 .into_inner();
             format!("/runs/{}", run.id)
         }
         PageAction::AbortRollout => {
-            let asked = v1::AbortRolloutRequest {
+            let request = v1::AbortRolloutRequest {
                 request_id,
                 rollout: sent.on,
                 reason,
             };
             let rollout = api
-                .abort_rollout(visitor.api_request(asked))
+                .abort_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();
             format!("/rollouts/{}", rollout.id)
@@ -357,37 +357,37 @@ async fn perform_action(
         | PageAction::SkipHook
         | PageAction::Promote
         | PageAction::Approve => {
-            let asked = v1::SteerRolloutRequest {
+            let request = v1::SteerRolloutRequest {
                 request_id,
                 rollout: sent.on,
                 what: act.name().to_owned(),
                 reason,
             };
             let rollout = api
-                .steer_rollout(visitor.api_request(asked))
+                .steer_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();
             format!("/rollouts/{}", rollout.id)
         }
         PageAction::Freeze | PageAction::Thaw => {
             let page = format!("/fleets/{}", sent.on);
-            let asked = v1::FreezeRequest {
+            let request = v1::FreezeRequest {
                 request_id,
                 fleet: sent.on,
                 frozen: act == PageAction::Freeze,
                 reason,
             };
-            api.freeze(visitor.api_request(asked)).await?;
+            api.freeze(visitor.api_request(request)).await?;
             page
         }
         PageAction::Restart => {
-            let asked = v1::RestartFleetRequest {
+            let request = v1::RestartFleetRequest {
                 request_id,
                 fleet: sent.on,
                 instances: Vec::new(),
                 reason,
             };
-            let rollout = api.restart_fleet(visitor.api_request(asked)).await?;
+            let rollout = api.restart_fleet(visitor.api_request(request)).await?;
             format!("/rollouts/{}", rollout.into_inner().id)
         }
         // A request without a version would be a rollback.
@@ -399,7 +399,7 @@ async fn perform_action(
         }
         PageAction::RollBack | PageAction::PromoteVersion => {
             let rollback = act == PageAction::RollBack;
-            let asked = v1::BeginRolloutRequest {
+            let request = v1::BeginRolloutRequest {
                 request_id,
                 fleet: sent.on,
                 // An explicit rollback target applies even if it was rolled back before.
@@ -410,7 +410,7 @@ async fn perform_action(
                 ..v1::BeginRolloutRequest::default()
             };
             let fleet = api
-                .begin_rollout(visitor.api_request(asked))
+                .begin_rollout(visitor.api_request(request))
                 .await?
                 .into_inner();
             format!("/fleets/{}", fleet.name)

@@ -29,17 +29,21 @@ struct ActivityEvent {
 }
 
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
-    let asked = v1::ListRunsRequest {
+    let request = v1::ListRunsRequest {
         page_size: LOOKED,
         ..v1::ListRunsRequest::default()
     };
-    let runs = api.list_runs_locally(&visitor.caller, asked).await?.1.runs;
-    let asked = v1::ListRolloutsRequest {
+    let runs = api
+        .list_runs_locally(&visitor.caller, request)
+        .await?
+        .1
+        .runs;
+    let request = v1::ListRolloutsRequest {
         page_size: LOOKED,
         ..v1::ListRolloutsRequest::default()
     };
     let rollouts = api
-        .list_rollouts(visitor.api_request(asked))
+        .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
     let images = image::all(api, visitor).await?;

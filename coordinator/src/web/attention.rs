@@ -50,10 +50,10 @@ pub(super) async fn load(
     items.extend(delivery_items(api, visitor).await?);
     let failures = failed_branches(pipelines);
     for (pipeline, branch) in failures.iter().take(FAILURES_MAX) {
-        let asked = v1::GetRunRequest {
+        let request = v1::GetRunRequest {
             run: branch.run.clone(),
         };
-        match api.get_run(visitor.api_request(asked)).await {
+        match api.get_run(visitor.api_request(request)).await {
             Ok(run) if is_shown_by_fleet(run.get_ref(), &fleets) => {}
             Ok(run) => items.push(failure_item(pipeline, branch, Some(run.get_ref()))),
             Err(status) if status.code() != Code::NotFound => return Err(status),
@@ -78,8 +78,8 @@ async fn delivery_items(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<M
     if delivery_problems(&api.farm.view()).is_empty() {
         return Ok(Vec::new());
     }
-    let asked = visitor.api_request(v1::ListResourcesRequest::default());
-    let resources = api.list_resources(asked).await?.into_inner().resources;
+    let request = visitor.api_request(v1::ListResourcesRequest::default());
+    let resources = api.list_resources(request).await?.into_inner().resources;
     let failing = resources
         .iter()
         .filter(|it| !it.delivery_problems.is_empty());

@@ -17,19 +17,19 @@ use crate::api::ApiService;
 const BEHIND: u64 = 1000;
 
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
-    let asked = v1::GetRaftStatusRequest {};
+    let request = v1::GetRaftStatusRequest {};
     let own = api
-        .get_raft_status(visitor.api_request(asked))
+        .get_raft_status(visitor.api_request(request))
         .await?
         .into_inner();
-    let asked = v1::ListPeersRequest { from_leader: true };
-    let peers = match api.list_peers(visitor.api_request(asked)).await {
+    let request = v1::ListPeersRequest { from_leader: true };
+    let peers = match api.list_peers(visitor.api_request(request)).await {
         Ok(peers) => peers.into_inner().peers,
         Err(status) if status.code() == Code::Unavailable => own.peers.clone(),
         Err(status) => return Err(status),
     };
-    let asked = v1::GetVersionRequest {};
-    let version = api.get_version(visitor.api_request(asked)).await;
+    let request = v1::GetVersionRequest {};
+    let version = api.get_version(visitor.api_request(request)).await;
     let version = version.map(tonic::Response::into_inner).unwrap_or_default();
     let store = api.get_store_status(visitor.api_request(v1::GetStoreStatusRequest {}));
     let store = store.await?.into_inner();

@@ -30,23 +30,23 @@ pub(super) fn hooks(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The jobs and recent executions of a fleet; nothing if it has neither.
-pub(super) fn history(found: &v1::ListCommandsResponse) -> Markup {
+pub(super) fn history(response: &v1::ListCommandsResponse) -> Markup {
     html! {
-        @if !(found.jobs.is_empty() && found.executions.is_empty()) { h2 { "Commands" } }
-        @for job in &found.jobs {
+        @if !(response.jobs.is_empty() && response.executions.is_empty()) { h2 { "Commands" } }
+        @for job in &response.jobs {
             p.quiet {
                 "Job " code { (job.command) } " (" (job.schedules.join(", ")) ")"
                 @if !job.waiting.is_empty() { " is due, but " (job.waiting) }
                 @else if job.next_at_ms > 0 { " runs next at " (Timestamp::from_millis(job.next_at_ms).to_string()) }
             }
         }
-        @if !found.executions.is_empty() {
+        @if !response.executions.is_empty() {
             table.rows {
                 thead { tr {
                     th { "State" } th { "Command" } th { "Release" } th { "Cause" } th { "Began" }
                     th.number { "Took" }
                 } }
-                tbody { @for one in found.executions.iter().take(EXECUTIONS) { (execution(one)) } }
+                tbody { @for one in response.executions.iter().take(EXECUTIONS) { (execution(one)) } }
             }
         }
     }

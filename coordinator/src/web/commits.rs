@@ -37,12 +37,12 @@ pub(super) fn list(range: &v1::CommitRange) -> Markup {
 
 /// At most `limit` commits of a side that has `count`.
 pub(super) fn side(commits: &[v1::Commit], count: u32, limit: usize) -> Markup {
-    let shown = &commits[..commits.len().min(limit)];
-    let more = (count as usize).saturating_sub(shown.len());
+    let visible_commits = &commits[..commits.len().min(limit)];
+    let more = (count as usize).saturating_sub(visible_commits.len());
     html! {
-        @if !shown.is_empty() {
+        @if !visible_commits.is_empty() {
             ol.commits {
-                @for commit in shown { li {
+                @for commit in visible_commits { li {
                     b { (title(commit)) }
                     span.quiet { (byline(commit)) @if commit.at_ms > 0 { ", " (words::moment(commit.at_ms)) } }
                 } }

@@ -19,10 +19,10 @@ pub(super) async fn load_usage(
     visitor: &PageVisitor,
     fleet: &str,
 ) -> Result<v1::FleetUsage, Status> {
-    let asked = v1::GetFleetUsageRequest {
+    let request = v1::GetFleetUsageRequest {
         fleet: fleet.to_owned(),
     };
-    let usage = api.get_fleet_usage(visitor.api_request(asked)).await?;
+    let usage = api.get_fleet_usage(visitor.api_request(request)).await?;
     Ok(usage.into_inner())
 }
 
@@ -35,11 +35,11 @@ pub(super) async fn of_rollouts(
     let mut all = Vec::new();
     for rollout in rollouts {
         if rollout.batches.iter().any(|batch| batch.phase == "failed") {
-            let asked = v1::ListEvidenceRequest {
+            let request = v1::ListEvidenceRequest {
                 rollout: rollout.id.clone(),
                 ..v1::ListEvidenceRequest::default()
             };
-            all.push(api.evidence_for_page(&visitor.caller, asked).await);
+            all.push(api.evidence_for_page(&visitor.caller, request).await);
         }
     }
     let all: Vec<&v1::InstanceEvidence> = all.iter().flat_map(|found| found.iter()).collect();
@@ -48,15 +48,15 @@ pub(super) async fn of_rollouts(
 
 /// A fleet's usage, and its newest failed instances. Both are empty without the guest daemon.
 pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &str) -> [Markup; 2] {
-    let found = load_usage(api, visitor, fleet).await;
-    if matches!(&found, Err(status) if status.code() == Code::FailedPrecondition) {
+    let fleet_usage = load_usage(api, visitor, fleet).await;
+    if matches!(&fleet_usage, Err(status) if status.code() == Code::FailedPrecondition) {
         return [html! {}, html! {}];
     }
-    let asked = v1::ListEvidenceRequest {
+    let request = v1::ListEvidenceRequest {
         fleet: fleet.to_owned(),
         ..v1::ListEvidenceRequest::default()
     };
-    let failed = api.evidence_for_page(&visitor.caller, asked).await;
+    let failed = api.evidence_for_page(&visitor.caller, request).await;
     let failures = html! {
         @if !failed.is_empty() {
             h2 { "Failed instances" }
@@ -65,7 +65,7 @@ pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &st
             } }
         }
     };
-    [usage(&found.unwrap_or_default()), failures]
+    [usage(&fleet_usage.unwrap_or_default()), failures]
 }
 
 fn link(fleet: &str, instance: &str) -> Markup {

@@ -11,12 +11,14 @@ use crate::api::ApiService;
 /// One image's expiry, or all unfinished deletions if the name is empty. The pages work without a
 /// leader, so an error only leaves this part empty.
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -> v1::Expiry {
-    let asked = v1::GetExpiryRequest {
+    let request = v1::GetExpiryRequest {
         image: image.to_owned(),
         keep: 0,
     };
-    let found = api.get_expiry(visitor.api_request(asked)).await;
-    found.map(tonic::Response::into_inner).unwrap_or_default()
+    let response = api.get_expiry(visitor.api_request(request)).await;
+    response
+        .map(tonic::Response::into_inner)
+        .unwrap_or_default()
 }
 
 pub(super) fn section(expiry: &v1::Expiry) -> Markup {

@@ -18,14 +18,14 @@ const TROUBLED: usize = 20;
 /// Every fleet that the visitor may see. Without a leader, fleets are shown as declared and their
 /// instances as unobserved.
 pub(super) async fn all(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<v1::Fleet>, Status> {
-    let asked = v1::ListFleetsRequest::default();
-    match api.list_fleets(visitor.api_request(asked)).await {
+    let request = v1::ListFleetsRequest::default();
+    match api.list_fleets(visitor.api_request(request)).await {
         Ok(fleets) => Ok(fleets.into_inner().fleets),
         Err(status) if status.code() == Code::Unavailable => {
             let view = api.farm.view();
             let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
-            let seen = fleets.filter(|fleet| visitor.caller.can_view(&fleet.spec.team));
-            Ok(seen.map(|fleet| api.fleet(fleet)).collect())
+            let visible_fleets = fleets.filter(|fleet| visitor.caller.can_view(&fleet.spec.team));
+            Ok(visible_fleets.map(|fleet| api.fleet(fleet)).collect())
         }
         Err(status) => Err(status),
     }
@@ -51,20 +51,20 @@ pub(super) async fn load(
     visitor: &PageVisitor,
     name: &str,
 ) -> Result<PageContent, Status> {
-    let asked = v1::GetFleetRequest {
+    let request = v1::GetFleetRequest {
         fleet: name.to_owned(),
     };
     let fleet = api
-        .get_fleet(visitor.api_request(asked))
+        .get_fleet(visitor.api_request(request))
         .await?
         .into_inner();
-    let asked = v1::ListRolloutsRequest {
+    let request = v1::ListRolloutsRequest {
         fleet: name.to_owned(),
         page_size: 20,
         ..v1::ListRolloutsRequest::default()
     };
     let rollouts = api
-        .list_rollouts(visitor.api_request(asked))
+        .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
     let may = visitor.may(AccessVerb::Rollout, &fleet.team);
@@ -87,10 +87,10 @@ pub(super) async fn load(
     let content = page(&fleet, &rollouts.rollouts, &acts)
         .with_after("instances", "usage", usage)
         .with_after("usage", "failures", failures);
-    let asked = v1::ListCommandsRequest {
+    let request = v1::ListCommandsRequest {
         fleet: name.to_owned(),
     };
-    let executions = api.list_commands(visitor.api_request(asked)).await?;
+    let executions = api.list_commands(visitor.api_request(request)).await?;
     let content = content.with("commands", commands::history(executions.get_ref()));
     Ok(match log_links::options(api, &fleet) {
         Some(logs) => content.with("logs", log_links::of_fleet(&logs, &fleet)),

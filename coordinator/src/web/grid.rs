@@ -51,15 +51,16 @@ pub(super) fn compact(fleet: &v1::Fleet) -> Markup {
     if !fleet.observed {
         return html! { p.legend { (unobserved(fleet)) } };
     }
-    let mut shown: Vec<&v1::Instance> = fleet.instances.iter().collect();
-    let more = shown.len().saturating_sub(COMPACT_MAX);
+    let mut visible_instances: Vec<&v1::Instance> = fleet.instances.iter().collect();
+    let more = visible_instances.len().saturating_sub(COMPACT_MAX);
     if more > 0 {
-        shown.sort_by_key(|one| (one.condition == "serving", one.version == fleet.good));
-        shown.truncate(COMPACT_MAX);
+        visible_instances
+            .sort_by_key(|one| (one.condition == "serving", one.version == fleet.good));
+        visible_instances.truncate(COMPACT_MAX);
     }
     html! {
         div.grid.compact {
-            @for instance in &shown { (square(fleet, instance, true)) }
+            @for instance in &visible_instances { (square(fleet, instance, true)) }
             p.legend { @if more > 0 { "+" (more) ", " } (fleet.serving) " of " (fleet.total) " in service" }
         }
     }

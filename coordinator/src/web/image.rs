@@ -19,13 +19,13 @@ const RECENT: u32 = 20;
 
 /// Images with their newest versions.
 pub(super) async fn all(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<v1::Image>, Status> {
-    let asked = v1::ListImagesRequest {
+    let request = v1::ListImagesRequest {
         page_size: 500,
         versions: RECENT,
         ..v1::ListImagesRequest::default()
     };
     Ok(api
-        .list_images(visitor.api_request(asked))
+        .list_images(visitor.api_request(request))
         .await?
         .into_inner()
         .images)
@@ -108,26 +108,26 @@ pub(super) async fn load(
     visitor: &PageVisitor,
     name: &str,
 ) -> Result<PageContent, Status> {
-    let asked = v1::ListImagesRequest {
+    let request = v1::ListImagesRequest {
         name: name.to_owned(),
         versions: VERSIONS,
         ..v1::ListImagesRequest::default()
     };
-    let found = api
-        .list_images(visitor.api_request(asked))
+    let response = api
+        .list_images(visitor.api_request(request))
         .await?
         .into_inner();
-    let Some(image) = found.images.into_iter().next() else {
+    let Some(image) = response.images.into_iter().next() else {
         let message = format!("there is no image `{name}`");
         return Err(Status::new(Code::NotFound, message));
     };
     let images = all(api, visitor).await?;
     let fleets = fleet::all(api, visitor).await?;
-    let kept = expiry::load(api, visitor, name).await;
+    let expiry_report = expiry::load(api, visitor, name).await;
     let usage = sharing::load(api, visitor, name).await;
     Ok(page(&image, &images, &fleets)
         .with("usage", sharing::section(&usage, &fleets))
-        .with("expiry", expiry::section(&kept)))
+        .with("expiry", expiry::section(&expiry_report)))
 }
 
 /// Fleets that rolled this version back and now block it.

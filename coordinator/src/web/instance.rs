@@ -31,17 +31,17 @@ pub(super) async fn load(
     fleet: &str,
     name: &str,
 ) -> Result<PageContent, Status> {
-    let asked = v1::GetFleetRequest {
+    let request = v1::GetFleetRequest {
         fleet: fleet.to_owned(),
     };
-    let fleet = api.get_fleet(visitor.api_request(asked)).await?;
+    let fleet = api.get_fleet(visitor.api_request(request)).await?;
     let fleet = fleet.into_inner();
-    let asked = v1::ListEvidenceRequest {
+    let request = v1::ListEvidenceRequest {
         fleet: fleet.name.clone(),
         instance: name.to_owned(),
         ..v1::ListEvidenceRequest::default()
     };
-    let failed = api.evidence_for_page(&visitor.caller, asked).await;
+    let failed = api.evidence_for_page(&visitor.caller, request).await;
     let instance = fleet.instances.iter().find(|one| one.name == name);
     if fleet.observed && instance.is_none() && failed.is_empty() {
         return Err(status::not_found("instance", name));
@@ -73,12 +73,12 @@ pub(super) async fn load(
         }
         (log)
     };
-    let asked = v1::ListRolloutsRequest {
+    let request = v1::ListRolloutsRequest {
         fleet: fleet.name.clone(),
         page_size: ROLLOUTS,
         ..v1::ListRolloutsRequest::default()
     };
-    let rollouts = api.list_rollouts(visitor.api_request(asked)).await?;
+    let rollouts = api.list_rollouts(visitor.api_request(request)).await?;
     let rollouts = rollouts.into_inner().rollouts;
     let view = api.farm.view();
     let record = view.fleets().get(fleet.name.as_str());
@@ -128,15 +128,15 @@ fn batches_of<'r>(
     name: &str,
     rollouts: &'r [v1::Rollout],
 ) -> Vec<(&'r v1::Rollout, &'r v1::Batch)> {
-    let mut found = Vec::new();
+    let mut batches = Vec::new();
     for rollout in rollouts {
         for batch in rollout.batches.iter().rev() {
             if batch.kind != "switch" && batch.instances.iter().any(|one| one == name) {
-                found.push((rollout, batch));
+                batches.push((rollout, batch));
             }
         }
     }
-    found
+    batches
 }
 
 fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
@@ -161,13 +161,13 @@ async fn last_lines(
     fleet: &str,
     instance: &str,
 ) -> Result<Vec<v1::FleetLogLine>, Status> {
-    let asked = v1::TailFleetLogsRequest {
+    let request = v1::TailFleetLogsRequest {
         fleet: fleet.to_owned(),
         instances: vec![instance.to_owned()],
         tail: Some(LINES),
         ..v1::TailFleetLogsRequest::default()
     };
-    let parts = api.tail_fleet_logs(visitor.api_request(asked)).await?;
+    let parts = api.tail_fleet_logs(visitor.api_request(request)).await?;
     let (mut parts, mut lines) = (parts.into_inner(), Vec::new());
     while let Some(part) = parts.next().await {
         lines.extend(part?.lines);

@@ -55,10 +55,10 @@ pub(super) async fn log(
     State(api): State<ApiService>,
     Extension(visitor): Extension<PageVisitor>,
     Path(id): Path<String>,
-    Query(asked): Query<LogQuery>,
+    Query(query): Query<LogQuery>,
 ) -> Response {
-    let lines = asked.lines.is_some();
-    let Some(after) = read_positions(&asked.after) else {
+    let lines = query.lines.is_some();
+    let Some(after) = read_positions(&query.after) else {
         let wrong = Status::new(Code::InvalidArgument, "`after` is not a log position");
         return failed(&api, &visitor, &wrong);
     };
@@ -102,20 +102,20 @@ async fn tail(
     after: Vec<v1::LogPosition>,
 ) -> Result<ResponseStream<v1::LogLines>, Status> {
     let lines = if section_of(&id) == "runs" {
-        let asked = v1::TailLogsRequest {
+        let request = v1::TailLogsRequest {
             run: id,
             task: String::new(),
             follow,
             after,
         };
-        api.tail_logs(visitor.api_request(asked)).await?
+        api.tail_logs(visitor.api_request(request)).await?
     } else {
-        let asked = v1::TailCommandLogRequest {
+        let request = v1::TailCommandLogRequest {
             of: id,
             follow,
             after,
         };
-        api.tail_command_log(visitor.api_request(asked)).await?
+        api.tail_command_log(visitor.api_request(request)).await?
     };
     Ok(lines.into_inner())
 }
@@ -159,10 +159,10 @@ fn read_positions(text: &str) -> Option<Vec<v1::LogPosition>> {
         .collect()
 }
 
-fn render(found: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
+fn render(log_lines: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
     if !lines {
         let mut out = String::new();
-        for line in &found.lines {
+        for line in &log_lines.lines {
             out.push_str(&words::clock(line.at_ms));
             out.push(' ');
             out.push_str(&ansi::plain(&line.text));
@@ -170,8 +170,8 @@ fn render(found: &v1::LogLines, lines: bool, at: &mut LogPositions) -> Bytes {
         }
         return out.into();
     }
-    at.advance(&found.positions);
-    let lines = found.lines.iter().map(|line| {
+    at.advance(&log_lines.positions);
+    let lines = log_lines.lines.iter().map(|line| {
         let text = String::from_utf8_lossy(&line.text).into_owned();
         let (task, stream) = (line.task.as_str(), line.stream.as_str());
         (line.at_ms, task, line.step, stream, text)
@@ -192,8 +192,8 @@ type LogExcerpt = Result<(VecDeque<v1::LogLine>, bool), Status>;
 pub(super) async fn last_lines(api: &ApiService, visitor: &PageVisitor, id: &str) -> LogExcerpt {
     let mut stream = tail(api, visitor, id.to_owned(), false, Vec::new()).await?;
     let (mut last, mut read) = (VecDeque::new(), 0);
-    while let Some(found) = stream.next().await {
-        for line in found?.lines {
+    while let Some(log_lines) = stream.next().await {
+        for line in log_lines?.lines {
             if last.len() == LINES {
                 last.pop_front();
             }

@@ -65,14 +65,14 @@ async fn building_runs(
         page_size: OPEN,
         ..v1::ListRunsRequest::default()
     };
-    let (_, found) = api.list_runs_locally(&visitor.caller, request).await?;
+    let (_, response) = api.list_runs_locally(&visitor.caller, request).await?;
     let mut calls = Vec::new();
-    for run in found.runs {
+    for run in response.runs {
         calls.push(api.get_run(visitor.api_request(v1::GetRunRequest { run: run.id })));
     }
     let open = try_join_all(calls).await?.into_iter();
     let open = open.map(tonic::Response::into_inner).collect();
-    Ok((open, !found.next_page_token.is_empty()))
+    Ok((open, !response.next_page_token.is_empty()))
 }
 
 fn builds(open: &[v1::Run], has_more: bool) -> Markup {

@@ -141,27 +141,28 @@ pub(super) async fn handle_callback(
     RawQuery(query): RawQuery,
 ) -> Response {
     let again = |why: &str| session::sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some(why));
-    let Ok(said) = session::read::<CallbackQuery>(&query.unwrap_or_default()) else {
+    let Ok(callback) = session::read::<CallbackQuery>(&query.unwrap_or_default()) else {
         return again("the provider's response cannot be read");
     };
-    let refusal = format!("{} {}", said.error, said.error_description);
-    if let Some(target) = LoopbackTarget::of_oauth_state(&said.state) {
+    let refusal = format!("{} {}", callback.error, callback.error_description);
+    if let Some(target) = LoopbackTarget::of_oauth_state(&callback.state) {
         // Browsers apply the `form-action` policy of the provider's form to a redirect, but not to
         // a page that moves on.
-        let page = page::reload_page(&target.url(&said.code, refusal.trim()));
+        let page = page::reload_page(&target.url(&callback.code, refusal.trim()));
         return ([(CACHE_CONTROL, "no-store")], Html(page.into_string())).into_response();
     }
-    let Some(away) = pending_sign_in(&api, &headers).filter(|away| away.state == said.state) else {
+    let Some(away) = pending_sign_in(&api, &headers).filter(|away| away.state == callback.state)
+    else {
         return again("this sign-in was started elsewhere or took too long: start again");
     };
-    if said.code.is_empty() {
+    if callback.code.is_empty() {
         let why = format!("the provider rejected your sign-in: {}", refusal.trim());
         return session::sign_in_page(&api, StatusCode::UNAUTHORIZED, &away.to, Some(&why));
     }
     let to = away.to.clone();
     let redeemed = api.call_provider(move |providers, now| {
         let verifier = Secret::new(away.verifier);
-        providers.finish_redirect(&said.code, &away.back, (&away.nonce, &verifier), now)
+        providers.finish_redirect(&callback.code, &away.back, (&away.nonce, &verifier), now)
     });
     let signed_in = async { api.admit(redeemed.await?).await };
     match signed_in.await {
@@ -182,8 +183,9 @@ pub(super) async fn handle_callback(
 pub(super) async fn revoke_session_token(api: &ApiService, session: &BrowserSession) {
     let token = session.token.expose();
     let view = api.farm.view();
-    let known = view.token(&auth::hash(token));
-    let by_sign_in = known.is_some_and(|known| known.created_by.as_deref() == Some("farm"));
+    let token_record = view.token(&auth::hash(token));
+    let by_sign_in =
+        token_record.is_some_and(|token_record| token_record.created_by.as_deref() == Some("farm"));
     if by_sign_in && let Err(status) = api.revoke_own_token(token).await {
         // The token will expire anyway.
         tracing::warn!(

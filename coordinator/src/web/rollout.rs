@@ -41,35 +41,35 @@ pub(super) struct RolloutQuery {
 pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
-    asked: &RolloutQuery,
+    query: &RolloutQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListRolloutsRequest {
-        fleet: asked.fleet.clone(),
-        phases: runs::list_of_nonempty(&asked.phase),
+        fleet: query.fleet.clone(),
+        phases: runs::list_of_nonempty(&query.phase),
         page_size: ROLLOUTS,
-        page_token: asked.after.clone(),
+        page_token: query.after.clone(),
         ..v1::ListRolloutsRequest::default()
     };
-    let found = api
+    let response = api
         .list_rollouts(visitor.api_request(request))
         .await?
         .into_inner();
     let filters = html! {
         h1 { "Rollouts" }
         form.filters role="search" {
-            (runs::field("fleet", &asked.fleet))
-            (runs::choice("phase", &asked.phase, &PHASES))
+            (runs::field("fleet", &query.fleet))
+            (runs::choice("phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
-    let next = &found.next_page_token;
+    let next = &response.next_page_token;
     let list = html! {
-        @if found.rollouts.is_empty() {
+        @if response.rollouts.is_empty() {
             p.empty { "No matching rollouts. Publishing an image starts one on each fleet that follows its channel." }
-        } @else { (table(&found.rollouts)) }
+        } @else { (table(&response.rollouts)) }
         @if !next.is_empty() {
             p.pages { a rel="next" href={
-                "/rollouts?after=" (next) "&fleet=" (asked.fleet) "&phase=" (asked.phase)
+                "/rollouts?after=" (next) "&fleet=" (query.fleet) "&phase=" (query.phase)
             } { "Older rollouts →" } }
         }
     };
@@ -84,22 +84,24 @@ pub(super) async fn load(
     id: &str,
     whole: bool,
 ) -> Result<PageContent, Status> {
-    let asked = v1::GetRolloutRequest {
+    let request = v1::GetRolloutRequest {
         rollout: id.to_owned(),
     };
     let rollout = api
-        .get_rollout(visitor.api_request(asked))
+        .get_rollout(visitor.api_request(request))
         .await?
         .into_inner();
-    let asked = v1::GetFleetRequest {
+    let request = v1::GetFleetRequest {
         fleet: rollout.fleet.clone(),
     };
     // A fleet may have been deleted since.
-    let fleet = api.get_fleet(visitor.api_request(asked)).await.ok();
-    let asked = v1::GetRolloutOverviewRequest {
+    let fleet = api.get_fleet(visitor.api_request(request)).await.ok();
+    let request = v1::GetRolloutOverviewRequest {
         rollout: rollout.id.clone(),
     };
-    let overview = api.get_rollout_overview(visitor.api_request(asked)).await?;
+    let overview = api
+        .get_rollout_overview(visitor.api_request(request))
+        .await?;
     let overview = overview.into_inner();
     let acts = acts(visitor, &rollout);
     let decision = release::decision(visitor, &rollout, &overview);
@@ -278,11 +280,11 @@ fn batches(rollout: &v1::Rollout) -> Markup {
 
 fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> Markup {
     let gate = |reading: &v1::GateReading| {
-        let known = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
-        let key = known.map_or_else(String::new, |key| format!(" ({key})"));
+        let gate_spec = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
+        let key = gate_spec.map_or_else(String::new, |key| format!(" ({key})"));
         format!("gate {}{key}", reading.gate + 1)
     };
-    let named = batch.instances.iter().take(NAMED);
+    let first_instances = batch.instances.iter().take(NAMED);
     let more = batch.instances.len().saturating_sub(NAMED);
     html! {
         div.title {
@@ -293,7 +295,7 @@ fn batch(number: usize, batch: &v1::Batch, revision: u64, gates: &[String]) -> M
         }
         p.quiet {
             (words::count(batch.instances.len(), "instance")) ": "
-            @for (place, name) in named.enumerate() { @if place > 0 { ", " } (name) }
+            @for (place, name) in first_instances.enumerate() { @if place > 0 { ", " } (name) }
             @if more > 0 { " and " (more) " more" }
         }
         @if !batch.route.is_empty() { p.note { "Starts from a fast copy: " (batch.route.replace('_', " ")) } }

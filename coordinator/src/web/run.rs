@@ -25,15 +25,18 @@ pub(super) async fn load(
     id: &str,
     whole: bool,
 ) -> Result<PageContent, Status> {
-    let asked = v1::GetRunRequest { run: id.to_owned() };
-    let run = api.get_run(visitor.api_request(asked)).await?.into_inner();
+    let request = v1::GetRunRequest { run: id.to_owned() };
+    let run = api
+        .get_run(visitor.api_request(request))
+        .await?
+        .into_inner();
     let mut rollouts = Vec::new();
     for id in run.rollouts.iter().take(ROLLOUTS) {
-        let asked = v1::GetRolloutRequest {
+        let request = v1::GetRolloutRequest {
             rollout: id.clone(),
         };
         rollouts.push(
-            api.get_rollout(visitor.api_request(asked))
+            api.get_rollout(visitor.api_request(request))
                 .await?
                 .into_inner(),
         );
@@ -111,10 +114,10 @@ fn pull_request(pull: &v1::RunPullRequest) -> Markup {
 /// A short description of what an active run is doing or waiting for.
 pub(super) fn current_activity(run: &v1::Run) -> String {
     let open = run.tasks.iter().filter(|task| task.ended_at_ms == 0);
-    let mut said: Vec<String> = Vec::new();
+    let mut activities: Vec<String> = Vec::new();
     for task in open {
         let place = task.steps.iter().position(|step| step.phase == "running");
-        said.push(match (place, task.phase.as_str()) {
+        activities.push(match (place, task.phase.as_str()) {
             (Some(0), _) => task.steps[0].title.clone(),
             (Some(place), _) => format!(
                 "step {place} of {}: {}",
@@ -128,10 +131,10 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
         });
     }
     if run.pull_request.iter().any(|pull| pull.awaits_permission) {
-        said.push("waiting for a team member's permission".to_owned());
+        activities.push("waiting for a team member's permission".to_owned());
     }
     if run.phase == "rolling_out" {
-        said.push(match run.waiting.as_str() {
+        activities.push(match run.waiting.as_str() {
             "" => format!(
                 "rolling out to {}",
                 words::count(run.rollouts.len(), "fleet")
@@ -139,7 +142,7 @@ pub(super) fn current_activity(run: &v1::Run) -> String {
             waiting => waiting.to_owned(),
         });
     }
-    said.join(" · ")
+    activities.join(" · ")
 }
 
 /// Draws the tasks in dependency order. Tasks in the same column run in parallel.
@@ -199,15 +202,15 @@ fn node(task: &v1::Task) -> Markup {
         .windows(2)
         .filter(|pair| pair[0].stage == pair[1].stage);
     let own: Vec<&v1::Step> = own.map(|pair| &pair[1]).collect();
-    let done = own.iter().filter(|step| step.phase == "done").count();
-    let begun = task.attempts.first().map_or(0, |first| first.granted_at_ms);
+    let done_count = own.iter().filter(|step| step.phase == "done").count();
+    let started_at_ms = task.attempts.first().map_or(0, |first| first.granted_at_ms);
     html! {
         a.node.(class) href={ "#" (task.id) } {
             b { (task.kind) @if !task.name.is_empty() { " " (task.name) } }
             (words::phase(&task.phase))
             span.quiet {
-                @if !own.is_empty() { (done) " of " (words::count(own.len(), "step")) " " }
-                @if begun > 0 { (words::lasted(begun, task.ended_at_ms)) }
+                @if !own.is_empty() { (done_count) " of " (words::count(own.len(), "step")) " " }
+                @if started_at_ms > 0 { (words::lasted(started_at_ms, task.ended_at_ms)) }
             }
         }
     }

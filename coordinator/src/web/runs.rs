@@ -37,22 +37,22 @@ pub(super) struct RunQuery {
 pub(super) async fn load(
     api: &ApiService,
     visitor: &PageVisitor,
-    asked: &RunQuery,
+    query: &RunQuery,
 ) -> Result<PageContent, Status> {
     let request = v1::ListRunsRequest {
-        team: asked.team.clone(),
-        pipeline: asked.pipeline.clone(),
-        branch: asked.branch.clone(),
-        phases: list_of_nonempty(&asked.phase),
+        team: query.team.clone(),
+        pipeline: query.pipeline.clone(),
+        branch: query.branch.clone(),
+        phases: list_of_nonempty(&query.phase),
         page_size: RUNS,
-        page_token: asked.after.clone(),
+        page_token: query.after.clone(),
         ..v1::ListRunsRequest::default()
     };
-    let found = api
+    let response = api
         .list_runs(visitor.api_request(request))
         .await?
         .into_inner();
-    Ok(page(asked, &found))
+    Ok(page(query, &response))
 }
 
 /// A one-element list with the text, or an empty list if the text is empty.
@@ -63,24 +63,24 @@ pub(super) fn list_of_nonempty(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn page(asked: &RunQuery, found: &v1::ListRunsResponse) -> PageContent {
+fn page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageContent {
     let filters = html! {
         h1 { "Runs" }
         form.filters role="search" {
-            (field("team", &asked.team))
-            (field("pipeline", &asked.pipeline))
-            (field("branch", &asked.branch))
-            (choice("phase", &asked.phase, &PHASES))
+            (field("team", &query.team))
+            (field("pipeline", &query.pipeline))
+            (field("branch", &query.branch))
+            (choice("phase", &query.phase, &PHASES))
             button { "Show" }
         }
     };
     let list = html! {
-        @for warning in &found.warnings { p.empty { "Warning: " (warning) "." } }
-        @if found.runs.is_empty() {
+        @for warning in &response.warnings { p.empty { "Warning: " (warning) "." } }
+        @if response.runs.is_empty() {
             p.empty { "No matching runs. Push to a repository, or run " code { "oast run" } "." }
-        } @else { (table(&found.runs)) }
-        @if !found.next_page_token.is_empty() {
-            p.pages { a rel="next" href=(next(asked, &found.next_page_token)) { "Older runs →" } }
+        } @else { (table(&response.runs)) }
+        @if !response.next_page_token.is_empty() {
+            p.pages { a rel="next" href=(next(query, &response.next_page_token)) { "Older runs →" } }
         }
     };
     PageContent::new("Runs", "/runs")
@@ -105,13 +105,13 @@ pub(super) fn choice(name: &str, value: &str, of: &[&str]) -> Markup {
     }
 }
 
-fn next(asked: &RunQuery, token: &str) -> String {
+fn next(query: &RunQuery, token: &str) -> String {
     let mut address = format!("/runs?after={token}");
     for (name, value) in [
-        ("team", &asked.team),
-        ("pipeline", &asked.pipeline),
-        ("branch", &asked.branch),
-        ("phase", &asked.phase),
+        ("team", &query.team),
+        ("pipeline", &query.pipeline),
+        ("branch", &query.branch),
+        ("phase", &query.phase),
     ] {
         if !value.is_empty() {
             address.push('&');

@@ -101,11 +101,11 @@ pub(super) fn sealed(api: &ApiService, headers: &HeaderMap, name: &str) -> Optio
     let cookies = headers.get_all(COOKIE).iter();
     let cookies = cookies.filter_map(|line| line.to_str().ok());
     let mut pairs = cookies.flat_map(|line| line.split(';'));
-    let found = pairs.find_map(|pair| {
+    let cookie_value = pairs.find_map(|pair| {
         let (of, value) = pair.trim().split_once('=')?;
         (of == name).then_some(value)
     })?;
-    open(&api.peer_token, found, api.farm.clock().wall())
+    open(&api.peer_token, cookie_value, api.farm.clock().wall())
 }
 
 /// Parses a form's fields, which are encoded like a query string.
@@ -207,20 +207,20 @@ pub(super) async fn sign_in(
     if is_foreign(&uri, &headers) {
         return (StatusCode::FORBIDDEN, "another site sent this form\n").into_response();
     }
-    let Ok(shown) = read::<SignInForm>(&body) else {
+    let Ok(form) = read::<SignInForm>(&body) else {
         return sign_in_page(&api, StatusCode::BAD_REQUEST, "", Some("enter a token"));
     };
-    let token = shown.token.expose().trim();
+    let token = form.token.expose().trim();
     if let Err(status) = api.identify(token).await {
         api.note_denied_entry(None, "signed in to", &status);
         let code = match status.code() {
             Code::Unauthenticated => StatusCode::UNAUTHORIZED,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        return sign_in_page(&api, code, &shown.to, Some(status.message()));
+        return sign_in_page(&api, code, &form.to, Some(status.message()));
     }
     let until = api.farm.clock().wall() + LIFE;
-    start_session(&api, token, until, &shown.to)
+    start_session(&api, token, until, &form.to)
 }
 
 /// Starts a session and redirects to the requested page.

@@ -21,9 +21,11 @@ pub(super) fn tag(image: &v1::Image) -> Markup {
 /// empty.
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor, image: &str) -> v1::ImageUsage {
     let image = image.to_owned();
-    let asked = visitor.api_request(v1::GetImageUsageRequest { image });
-    let found = api.get_image_usage(asked).await;
-    found.map(tonic::Response::into_inner).unwrap_or_default()
+    let request = visitor.api_request(v1::GetImageUsageRequest { image });
+    let response = api.get_image_usage(request).await;
+    response
+        .map(tonic::Response::into_inner)
+        .unwrap_or_default()
 }
 
 /// Only the fleets in `visible` have a page that the visitor can open.

@@ -16,10 +16,10 @@ pub(super) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
 ) -> Result<PageContent, Status> {
-    let asked = v1::ListResourcesRequest {
+    let request = v1::ListResourcesRequest {
         kind: "Team".to_owned(),
     };
-    let teams = api.list_resources(visitor.api_request(asked)).await?;
+    let teams = api.list_resources(visitor.api_request(request)).await?;
     let teams = teams.into_inner().resources;
     let list = html! {
         h1 { "Teams" }
@@ -47,17 +47,17 @@ pub(super) async fn load(
     let mut team = team.to_owned();
     api.follow_rename(&visitor.caller, &mut team);
     let team = team.as_str();
-    let asked = v1::ListTeamMembersRequest {
+    let request = v1::ListTeamMembersRequest {
         team: team.to_owned(),
     };
-    let listed = api.list_team_members(visitor.api_request(asked)).await?;
+    let response = api.list_team_members(visitor.api_request(request)).await?;
     let page = PageContent::new(format!("Team {team}"), "/teams");
-    let page = page.with("members", members(team, &listed.into_inner().members));
+    let page = page.with("members", members(team, &response.into_inner().members));
     if !visitor.may(AccessVerb::Manage, team) {
         return Ok(page);
     }
-    let listed = api.list_tokens(visitor.api_request(v1::ListTokensRequest {}));
-    let mut own = listed.await?.into_inner().tokens;
+    let response = api.list_tokens(visitor.api_request(v1::ListTokensRequest {}));
+    let mut own = response.await?.into_inner().tokens;
     own.retain(|token| token.team == team);
     Ok(page.with("tokens", tokens(&own)))
 }

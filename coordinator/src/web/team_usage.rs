@@ -14,11 +14,11 @@ use crate::api::ApiService;
 const MONTHS: u32 = 3;
 
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
-    let asked = v1::ListUsageRequest {
+    let request = v1::ListUsageRequest {
         months: MONTHS,
         ..v1::ListUsageRequest::default()
     };
-    let content = match api.list_usage(visitor.api_request(asked)).await {
+    let content = match api.list_usage(visitor.api_request(request)).await {
         Ok(found) => report(found.get_ref()),
         Err(status) if status.code() == Code::FailedPrecondition => {
             html! { h1 { "Usage" } p.quiet { "Usage is counted from cluster version 4." } }
@@ -28,7 +28,7 @@ pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<Page
     Ok(PageContent::new("Usage", "/usage").with("usage", content))
 }
 
-fn report(found: &v1::ListUsageResponse) -> Markup {
+fn report(response: &v1::ListUsageResponse) -> Markup {
     html! {
         h1 { "Usage" }
         p.quiet { "By month in UTC. Storage and gallery versions are each month's peak. "
@@ -38,7 +38,7 @@ fn report(found: &v1::ListUsageResponse) -> Markup {
                 th { "Team" } th { "Month" } th.number { "Slot hours" } th.number { "Stored" }
                 th.number { "Gallery versions" } th.number { "Bake VM hours" } th.number { "Instance hours" }
             } }
-            tbody { @for row in &found.usage { tr {
+            tbody { @for row in &response.usage { tr {
                 th scope="row" { (row.team) @if row.deleted { " " span.tag { "deleted" } } }
                 td { (row.month) }
                 td.number { (hours(row.slot_ms)) }
@@ -48,11 +48,11 @@ fn report(found: &v1::ListUsageResponse) -> Markup {
                 td.number { (hours(row.instance_ms)) }
             } } }
         }
-        @if !found.quotas.is_empty() {
+        @if !response.quotas.is_empty() {
             h2 { "Quotas" }
             table.rows {
                 thead { tr { th { "Team" } th { "Quota" } th.number { "Used" } th.number { "Limit" } } }
-                tbody { @for quota in &found.quotas { tr {
+                tbody { @for quota in &response.quotas { tr {
                     th scope="row" { (quota.team) }
                     td { (quota.resource) }
                     td.number.bad[quota.used >= quota.limit] { (amount(quota, quota.used)) }

@@ -30,12 +30,12 @@ async fn get(
     visitor: &PageVisitor,
     version: String,
 ) -> Result<v1::ImageVersion, Status> {
-    let asked = v1::GetImageVersionRequest {
+    let request = v1::GetImageVersionRequest {
         version,
         without_packages: false,
     };
-    let found = api.get_image_version(visitor.api_request(asked)).await?;
-    Ok(found.into_inner())
+    let response = api.get_image_version(visitor.api_request(request)).await?;
+    Ok(response.into_inner())
 }
 
 pub(super) async fn load(
@@ -72,11 +72,11 @@ async fn load_without_store(
     name: &str,
     number: u32,
 ) -> Result<PageContent, Status> {
-    let asked = v1::GetImageVersionRequest {
+    let request = v1::GetImageVersionRequest {
         version: format!("{name}:{number}"),
         without_packages: true,
     };
-    let version = api.get_image_version(visitor.api_request(asked)).await?;
+    let version = api.get_image_version(visitor.api_request(request)).await?;
     let version = version.into_inner();
     let running = image::running(&fleet::all(api, visitor).await?);
     let note = html! { p.note { "The packages cannot be shown, because the shared store is unavailable." } };
@@ -232,15 +232,17 @@ pub(super) async fn document(
     number: u32,
     file: &str,
 ) -> Response {
-    let known = DOCUMENTS.iter().find(|(known, _, _)| *known == file);
-    let found = match known {
+    let document_entry = DOCUMENTS
+        .iter()
+        .find(|(document_entry, _, _)| *document_entry == file);
+    let content = match document_entry {
         Some((_, document, _)) => read(api, visitor, format!("{name}:{number}"), document).await,
         None => {
             let message = format!("a version has no document `{file}`");
             Err(Status::new(Code::NotFound, message))
         }
     };
-    match found {
+    match content {
         Ok(bytes) => {
             let kind = match file.ends_with(".pem") {
                 true => "application/x-pem-file",
@@ -264,12 +266,12 @@ async fn read(
     version: String,
     document: &str,
 ) -> Result<Vec<u8>, Status> {
-    let asked = v1::ReadDocumentRequest {
+    let request = v1::ReadDocumentRequest {
         version,
         document: document.to_owned(),
     };
     let mut chunks = api
-        .read_document(visitor.api_request(asked))
+        .read_document(visitor.api_request(request))
         .await?
         .into_inner();
     let mut bytes = Vec::new();

@@ -252,10 +252,10 @@ fn rollout(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {
         class: "wait",
     }];
     for batch in &rollout.batches {
-        let ended = batch.attempts.last().map(|attempt| attempt.ended_at_ms);
+        let ended_at_ms = batch.attempts.last().map(|attempt| attempt.ended_at_ms);
         bars.push(WaterfallBar {
             from: batch.began_at_ms,
-            to: ended.filter(|at| *at > 0).unwrap_or(over),
+            to: ended_at_ms.filter(|at| *at > 0).unwrap_or(over),
             class: words::mark(&batch.phase).1,
         });
     }

@@ -14,12 +14,12 @@ use crate::api::ApiService;
 const SILENT_MS: u64 = 10_000;
 
 pub(super) async fn load(api: &ApiService, visitor: &PageVisitor) -> Result<PageContent, Status> {
-    let asked = v1::ListWorkersRequest::default();
-    let found = api
-        .list_workers(visitor.api_request(asked))
+    let request = v1::ListWorkersRequest::default();
+    let response = api
+        .list_workers(visitor.api_request(request))
         .await?
         .into_inner();
-    let mut workers = found.workers;
+    let mut workers = response.workers;
     // Sort by name, so that a worker keeps its position when it reconnects.
     workers.sort_by(|a, b| (&a.region, &a.name).cmp(&(&b.region, &b.name)));
     let runs = owners(api, &workers);

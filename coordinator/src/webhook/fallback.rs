@@ -56,13 +56,13 @@ impl WebhookState {
             ..BranchScan::default()
         };
         let heads = BranchHeads { scan, hosted: None };
-        let seen = ObservedRefs {
+        let observed_refs = ObservedRefs {
             heads: &heads,
             since: view.seq(),
             trace: timing.trace,
             end: Some(timing.decided_by),
         };
-        let (runs, _) = refs::report(farm, &same, seen)
+        let (runs, _) = refs::report(farm, &same, observed_refs)
             .await
             .map_err(write_error_reply)?;
         Ok(started(name, &runs))
@@ -81,13 +81,13 @@ enum DeliveryOrder {
 }
 
 fn follows(view: &Ledger, name: &RepositoryName, push: &BranchPush) -> DeliveryOrder {
-    let known = view.refs().get(&(name.clone(), push.branch.clone()));
-    let known = known.map(|known| &known.commit);
-    if known == push.commit.as_ref() {
+    let ref_head = view.refs().get(&(name.clone(), push.branch.clone()));
+    let ref_head = ref_head.map(|ref_head| &ref_head.commit);
+    if ref_head == push.commit.as_ref() {
         return DeliveryOrder::Known;
     }
-    let next = match known {
-        Some(_) => known == push.before.as_ref(),
+    let next = match ref_head {
+        Some(_) => ref_head == push.before.as_ref(),
         // A deleted branch returns only with a new creation, not with a repeat of an earlier one.
         None => view.repositories().get(name).is_none_or(|record| {
             let mut deletions = record.deletions(&push.branch);

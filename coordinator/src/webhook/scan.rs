@@ -95,12 +95,15 @@ impl WebhookState {
         timing: DeliveryTiming,
     ) -> Result<WebhookReply, WebhookReply> {
         let name = &repository.name;
-        let (named, push) = match meaning {
+        let (pushed_branches, push) = match meaning {
             WebhookMeaning::Push(push) => (std::slice::from_ref(&push.branch), Some(push)),
             WebhookMeaning::Change { branches } => (&branches[..], None),
             _ => (&[][..], None),
         };
-        let mut watched: Vec<&String> = named.iter().filter(|it| repository.watches(it)).collect();
+        let mut watched: Vec<&String> = pushed_branches
+            .iter()
+            .filter(|it| repository.watches(it))
+            .collect();
         if let Some(push) = push.filter(|push| push.commit.is_some() && !watched.is_empty())
             && let Some(why) = overlong_branch(&push.branch)
         {
@@ -156,7 +159,7 @@ impl WebhookState {
                 }
             }
         }
-        if runs.is_empty() && watched.is_empty() && !named.is_empty() {
+        if runs.is_empty() && watched.is_empty() && !pushed_branches.is_empty() {
             return Ok(started_nothing("the repository does not watch this branch"));
         }
         Ok(started(name, &runs))
@@ -172,8 +175,9 @@ impl WebhookState {
         let look = || async {
             let looking = ref_reader.heads(repository, Some(branch));
             let left = timing.decided_by.saturating_sub(farm.clock().monotonic());
-            let looked = timeout(&**farm.clock(), LOOK_WITHIN.min(left), looking).await;
-            looked.unwrap_or_else(|_| Err(ListRefsError::Git(GitError::Slow("ls-remote".into()))))
+            let lookup_result = timeout(&**farm.clock(), LOOK_WITHIN.min(left), looking).await;
+            lookup_result
+                .unwrap_or_else(|_| Err(ListRefsError::Git(GitError::Slow("ls-remote".into()))))
         };
         let end = Some(timing.decided_by);
         scan_and_report(farm, &repository.name, timing.trace, end, look).await
@@ -186,11 +190,11 @@ impl WebhookState {
         timing: DeliveryTiming,
     ) -> Option<Result<StartedRuns, PollFailure>> {
         let (hook, repository) = (self.clone(), repository.clone());
-        let (done, result) = oneshot::channel();
+        let (sender, result) = oneshot::channel();
         let scanning = async move {
             let scan = poll::poll(hook.ref_reader(), &repository, timing.trace);
             // The delivery may have stopped waiting.
-            let _ = done.send(hook.full_scans.run(&repository.name, scan).await);
+            let _ = sender.send(hook.full_scans.run(&repository.name, scan).await);
         };
         let tasks = &self.api.tasks;
         tasks.spawn("webhook-scan", TaskPolicy::REQUEST, scanning);

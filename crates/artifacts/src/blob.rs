@@ -86,20 +86,20 @@ impl ArtifactStore {
         let read = |err| StoreError::io("read", path, err);
         let len = file.metadata().map_err(read)?.len();
         let count = usize::try_from(len.div_ceil(CHUNK_BYTES as u64)).expect("64-bit host");
-        let wanted = chunks_with_data(&data_extents(&file).map_err(read)?, count);
+        let chunk_indexes = chunks_with_data(&data_extents(&file).map_err(read)?, count);
 
-        self.put_chunks(len, vec![None; count], &wanted, &|start, buffer| {
+        self.put_chunks(len, vec![None; count], &chunk_indexes, &|start, buffer| {
             file.read_exact_at(buffer, start).map_err(read)
         })
     }
 
     /// Like [`Self::put_sparse_file`], for a file that differs from a stored blob only in the
-    /// `written` ranges. Reads only the chunks in those ranges and any that the store has lost.
+    /// `written_ranges` ranges. Reads only the chunks in those ranges and any that the store has lost.
     pub fn put_changed_file(
         &self,
         path: &Utf8Path,
         before: &BlobManifest,
-        written: &[Range<u64>],
+        written_ranges: &[Range<u64>],
     ) -> Result<StoredBlob, StoreError> {
         let file = File::open(path).map_err(|err| StoreError::io("open", path, err))?;
         let read = |err| StoreError::io("read", path, err);
@@ -107,22 +107,25 @@ impl ArtifactStore {
         if len != before.len() {
             return self.put_sparse_file(path);
         }
-        let mut wanted = vec![false; before.chunks().len()];
-        for part in written.iter().filter(|part| !part.is_empty()) {
+        let mut dirty_chunks = vec![false; before.chunks().len()];
+        for part in written_ranges.iter().filter(|part| !part.is_empty()) {
             let chunks = part.start / CHUNK_BYTES as u64..part.end.div_ceil(CHUNK_BYTES as u64);
-            let last = chunks.end.min(wanted.len() as u64) as usize;
-            wanted[(chunks.start as usize).min(last)..last].fill(true);
+            let last = chunks.end.min(dirty_chunks.len() as u64) as usize;
+            dirty_chunks[(chunks.start as usize).min(last)..last].fill(true);
         }
         let store = self.pinned();
-        let kept: Vec<Digest> = before.chunks().iter().flatten().copied().collect();
-        let missing: HashSet<Digest> = store.missing(&kept).into_iter().collect();
+        let previous_chunks: Vec<Digest> = before.chunks().iter().flatten().copied().collect();
+        let missing: HashSet<Digest> = store.missing(&previous_chunks).into_iter().collect();
         let lost = |chunk: &Option<Digest>| chunk.is_some_and(|chunk| missing.contains(&chunk));
-        let wanted: Vec<usize> = (0..wanted.len())
-            .filter(|place| wanted[*place] || lost(&before.chunks()[*place]))
+        let dirty_chunks: Vec<usize> = (0..dirty_chunks.len())
+            .filter(|place| dirty_chunks[*place] || lost(&before.chunks()[*place]))
             .collect();
-        store.put_chunks(len, before.chunks().to_vec(), &wanted, &|start, buffer| {
-            file.read_exact_at(buffer, start).map_err(read)
-        })
+        store.put_chunks(
+            len,
+            before.chunks().to_vec(),
+            &dirty_chunks,
+            &|start, buffer| file.read_exact_at(buffer, start).map_err(read),
+        )
     }
 
     /// Stores `len` bytes that `fill(offset, buffer)` yields in any order and from several threads,
@@ -137,17 +140,17 @@ impl ArtifactStore {
         )
     }
 
-    /// Stores a blob that consists of `chunks`, filling in those at the `wanted` indices.
+    /// Stores a blob that consists of `chunks`, filling in those at the `chunk_indexes` indices.
     fn put_chunks(
         &self,
         len: u64,
         chunks: Vec<Option<Digest>>,
-        wanted: &[usize],
+        chunk_indexes: &[usize],
         fill: &ReadAt<'_>,
     ) -> Result<StoredBlob, StoreError> {
         let batch = ChunkBatch::new(self);
         let chunks = Mutex::new(chunks);
-        for_each_chunk(cores(), wanted, |index, buffer| {
+        for_each_chunk(cores(), chunk_indexes, |index, buffer| {
             let start = index as u64 * CHUNK_BYTES as u64;
             let size =
                 usize::try_from((len - start).min(CHUNK_BYTES as u64)).expect("at most 1 MiB");
@@ -214,24 +217,24 @@ impl ArtifactStore {
         let manifest = self.manifest(blob)?;
         self.prefetch_chunks(manifest.chunks().iter().flatten())?;
         let partial = partial_path(path, self);
-        let made = self.fill_file(&manifest, &partial).and_then(|()| {
+        let result = self.fill_file(&manifest, &partial).and_then(|()| {
             fs::rename(&partial, path).map_err(|err| StoreError::io("rename to", path, err))
         });
-        if made.is_err() {
+        if result.is_err() {
             let _ = fs::remove_file(&partial);
         }
-        made.map(|()| manifest)
+        result.map(|()| manifest)
     }
 
     fn fill_file(&self, manifest: &BlobManifest, path: &Utf8Path) -> Result<(), StoreError> {
         let write = |err| StoreError::io("write", path, err);
         let file = File::create_new(path).map_err(write)?;
         file.set_len(manifest.len()).map_err(write)?;
-        let wanted: Vec<usize> = (0..manifest.chunks().len())
+        let chunk_indexes: Vec<usize> = (0..manifest.chunks().len())
             .filter(|index| manifest.chunks()[*index].is_some())
             .collect();
         let threads = cores().max(self.placement().threads());
-        for_each_chunk(threads, &wanted, |index, _| {
+        for_each_chunk(threads, &chunk_indexes, |index, _| {
             let Some(digest) = manifest.chunks()[index] else {
                 return Ok(());
             };
@@ -310,14 +313,16 @@ fn add_chunk(batch: &ChunkBatch, raw: &[u8]) -> Result<Option<Digest>, StoreErro
 
 /// Indices of the chunks that any extent touches, ascending and unique.
 fn chunks_with_data(extents: &[DataExtent], count: usize) -> Vec<usize> {
-    let mut wanted: Vec<usize> = Vec::new();
+    let mut chunk_indexes: Vec<usize> = Vec::new();
     for extent in extents {
         let first = (extent.start / CHUNK_BYTES as u64) as usize;
         let end = (extent.end.div_ceil(CHUNK_BYTES as u64) as usize).min(count);
-        let first = wanted.last().map_or(first, |last| first.max(last + 1));
-        wanted.extend(first..end);
+        let first = chunk_indexes
+            .last()
+            .map_or(first, |last| first.max(last + 1));
+        chunk_indexes.extend(first..end);
     }
-    wanted
+    chunk_indexes
 }
 
 fn cores() -> usize {

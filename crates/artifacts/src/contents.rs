@@ -129,9 +129,9 @@ impl ArtifactStore {
         let mut proof = blake3::Hasher::new();
         proof.update(b"oast possession 1");
         proof.update(&token.as_u64().to_be_bytes());
-        let mut seen = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         while let Some(artifact) = artifacts.pop() {
-            if seen.insert(artifact) {
+            if visited.insert(artifact) {
                 let contents = self.contents(artifact)?;
                 for object in &contents.objects {
                     proof.update(object.digest().as_bytes());

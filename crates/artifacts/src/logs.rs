@@ -373,21 +373,21 @@ impl LogReader {
     /// Reads whole records from `offset`, at most about `limit` bytes of them. A log that does not
     /// exist yet is empty.
     pub fn read(&self, offset: u64, limit: usize) -> Result<ReadLogs, LogSegmentError> {
-        let mut found = ReadLogs {
+        let mut logs = ReadLogs {
             next_offset: offset,
             ..ReadLogs::default()
         };
-        let wanted = limit.max(HEADER_BYTES + MAX_PAYLOAD_BYTES);
-        let range = offset..offset.saturating_add(wanted as u64);
+        let read_size = limit.max(HEADER_BYTES + MAX_PAYLOAD_BYTES);
+        let range = offset..offset.saturating_add(read_size as u64);
         let Some(buffer) = self.store.backend().get_range(&self.name, range)? else {
-            found.is_absent = true;
-            return Ok(found);
+            logs.is_absent = true;
+            return Ok(logs);
         };
-        let at_end = buffer.len() < wanted;
+        let at_end = buffer.len() < read_size;
         let mut rest = &buffer[..];
         while let Some((header, body)) = rest.split_first_chunk::<HEADER_BYTES>() {
             let len = u32::from_le_bytes([header[0], header[1], header[2], header[3]]) as usize;
-            let offset = found.next_offset;
+            let offset = logs.next_offset;
             let damaged = || LogSegmentError::Damaged {
                 path: self.store.path_of(&self.name),
                 offset,
@@ -411,19 +411,19 @@ impl LogReader {
                 return Err(damaged());
             };
             if stream == LogStream::End {
-                found.ended = true;
+                logs.ended = true;
             } else {
-                found.records.push(LogRecord {
+                logs.records.push(LogRecord {
                     time_ms: u64::from_le_bytes(header[8..16].try_into().expect("eight bytes")),
                     step: u16::from_le_bytes([header[16], header[17]]),
                     stream,
                     payload: payload.to_vec(),
                 });
             }
-            found.next_offset += size as u64;
+            logs.next_offset += size as u64;
             rest = &rest[size..];
         }
-        Ok(found)
+        Ok(logs)
     }
 
     /// Waits until the log may hold more than `offset` bytes or `timeout` expires. A wake-up is a

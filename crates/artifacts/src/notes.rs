@@ -21,8 +21,8 @@ impl ArtifactStore {
     /// The subject or name is invalid, or the store cannot be read or written.
     pub fn note(&self, subject: &str, act: NoteAct) -> Result<NoteOutcome, StoreError> {
         if let Some(upstream) = self.upstream() {
-            let noted = upstream.note(subject, act);
-            return noted.map_err(|err| StoreError::Upstream {
+            let outcome = upstream.note(subject, act);
+            return outcome.map_err(|err| StoreError::Upstream {
                 action: "store notes for",
                 object: subject.to_owned(),
                 err,
@@ -37,17 +37,19 @@ impl ArtifactStore {
             Ok(()) => Ok(format!("{subject}/{name}{ENDING}")),
             Err(_) => Err(invalid_name_error(name)),
         };
-        let mut noted = NoteOutcome::default();
+        let mut outcome = NoteOutcome::default();
         match act {
             NoteAct::List => {
                 let prefix = format!("{subject}/");
                 for info in list_all(&*backend, &prefix)? {
                     let name = info.name[prefix.len()..].strip_suffix(ENDING);
-                    noted.names.extend(name.map(str::to_owned));
+                    outcome.names.extend(name.map(str::to_owned));
                 }
-                noted.names.sort();
+                outcome.names.sort();
             }
-            NoteAct::Read(name) => noted.text = backend.get(&object(&name)?)?.map(|(_, text)| text),
+            NoteAct::Read(name) => {
+                outcome.text = backend.get(&object(&name)?)?.map(|(_, text)| text)
+            }
             NoteAct::Write(name, text) => {
                 let name = object(&name)?;
                 if let Some(root) = backend.folder() {
@@ -57,7 +59,7 @@ impl ArtifactStore {
             }
             NoteAct::Remove(name) => drop(backend.delete(&[(object(&name)?, None)])?),
         }
-        Ok(noted)
+        Ok(outcome)
     }
 }
 

@@ -248,8 +248,8 @@ impl ArtifactStore {
 
     /// Whether an object exists outside the trash.
     fn exists(&self, name: &str) -> Result<bool, StoreError> {
-        let found = self.backend().stat(name)?;
-        Ok(found.is_some_and(|info| info.trashed.is_none()))
+        let object_info = self.backend().stat(name)?;
+        Ok(object_info.is_some_and(|info| info.trashed.is_none()))
     }
 
     /// Whether the store has the manifest of this blob. A blob with a manifest has all its chunks.

@@ -484,7 +484,7 @@ impl ArtifactStore {
             unique.file_name().unwrap_or("partial")
         );
         let partial = target.with_file_name(name);
-        let made = self.write_out(tree, prefix, &partial).and_then(|()| {
+        let result = self.write_out(tree, prefix, &partial).and_then(|()| {
             // A rename would silently replace an empty folder or a file.
             if target.symlink_metadata().is_ok() {
                 let err = io::Error::from(io::ErrorKind::AlreadyExists);
@@ -500,11 +500,11 @@ impl ArtifactStore {
                 err,
             })
         });
-        if made.is_err() {
+        if result.is_err() {
             let _ = fs::remove_dir_all(&partial);
             let _ = fs::remove_file(&partial);
         }
-        made
+        result
     }
 
     fn write_out(
@@ -520,9 +520,9 @@ impl ArtifactStore {
         }
         self.prefetch_chunks(tree.under(base).flat_map(TreeEntry::chunks))?;
         let mut cache = PackCache::default();
-        let mut found = base.is_empty();
+        let mut is_found = base.is_empty();
         for entry in tree.under(base) {
-            found = true;
+            is_found = true;
             let inner = if base.is_empty() {
                 entry.path.as_str()
             } else {
@@ -559,7 +559,7 @@ impl ArtifactStore {
                 EntryKind::EmptyFolder => make_folder(&path)?,
             }
         }
-        if found {
+        if is_found {
             Ok(())
         } else {
             Err(TreeError::NoFile {

@@ -110,14 +110,14 @@ impl DsseEnvelope {
                 return Ok(payload);
             }
         }
-        let named = self.signatures.iter().map(|s| s.keyid.as_str());
-        let named: Vec<&str> = named.filter(|id| !id.is_empty()).collect();
+        let key_ids = self.signatures.iter().map(|s| s.keyid.as_str());
+        let key_ids: Vec<&str> = key_ids.filter(|id| !id.is_empty()).collect();
         Err(EnvelopeError::Signature {
             key: key.id(),
-            named: if named.is_empty() {
+            named: if key_ids.is_empty() {
                 "none".to_owned()
             } else {
-                named.join(", ")
+                key_ids.join(", ")
             },
         })
     }

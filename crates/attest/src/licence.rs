@@ -89,8 +89,8 @@ fn family(name: &str) -> Option<String> {
 
 fn spdx(name: &str) -> Option<String> {
     let name = name.to_ascii_lowercase();
-    let known = NAMES.iter().find(|(short, _)| *short == name);
-    known
+    let entry = NAMES.iter().find(|(short, _)| *short == name);
+    entry
         .map(|(_, id)| (*id).to_owned())
         .or_else(|| family(&name))
 }

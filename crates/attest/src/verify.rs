@@ -66,13 +66,13 @@ pub fn verify(evidence: ImageEvidence<'_>) -> Result<VerifiedClaims, VerifyError
     let builder = &statement.predicate.run_details.builder.id;
     let key = evidence.key.id();
     let mut proved = vec![format!("{builder} signed the provenance with key {key}")];
-    let same = |name, algorithm, found: &str| match statement.digest(name, algorithm) {
+    let same = |name, algorithm, actual_digest: &str| match statement.digest(name, algorithm) {
         None => Err(VerifyError::NoSubject(name)),
-        Some(signed) if signed == found => Ok(()),
+        Some(signed) if signed == actual_digest => Ok(()),
         Some(signed) => Err(VerifyError::Differs {
             name,
             algorithm,
-            found: found.to_owned(),
+            found: actual_digest.to_owned(),
             signed: signed.to_owned(),
         }),
     };
@@ -83,9 +83,11 @@ pub fn verify(evidence: ImageEvidence<'_>) -> Result<VerifiedClaims, VerifyError
         ));
     }
     for (name, bytes) in evidence.bills {
-        let found = sha256(bytes);
-        same(name, "sha256", &found)?;
-        proved.push(format!("{name} is the one that was signed: sha256 {found}"));
+        let actual_digest = sha256(bytes);
+        same(name, "sha256", &actual_digest)?;
+        proved.push(format!(
+            "{name} is the one that was signed: sha256 {actual_digest}"
+        ));
     }
     Ok(VerifiedClaims { statement, proved })
 }

@@ -197,8 +197,8 @@ impl StoreBackend for AccountBackend {
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {
         self.call("read", name, |container, name| async move {
-            let found = container.get(&name).await?;
-            Ok(found.map(|(facts, bytes)| (object_info(facts), bytes)))
+            let blob = container.get(&name).await?;
+            Ok(blob.map(|(facts, bytes)| (object_info(facts), bytes)))
         })
     }
 

@@ -102,8 +102,10 @@ impl CleanupLog {
     async fn note(&self, act: NoteAct) -> io::Result<NoteOutcome> {
         let store = self.store.clone();
         let noting = move || store.note(SUBJECT, act);
-        let noted = self.tasks.blocking("azure-debt", noting).await;
-        noted.map_err(io::Error::other)?.map_err(io::Error::other)
+        let note_result = self.tasks.blocking("azure-debt", noting).await;
+        note_result
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)
     }
 
     /// Writes or renews the record.
@@ -119,8 +121,8 @@ impl CleanupLog {
     async fn write(&self, name: &str, debt: &CleanupRecord) -> io::Result<()> {
         let text = serde_json::to_vec(debt)?.into();
         let turn = self.turns.take(name.to_owned()).await;
-        let written = self.note(NoteAct::Write(name.to_owned(), text));
-        holding(turn, written).await.map(drop)
+        let write_result = self.note(NoteAct::Write(name.to_owned(), text));
+        holding(turn, write_result).await.map(drop)
     }
 
     /// Marks a record's resources as used now. Returns false if the record does not exist.
@@ -188,11 +190,12 @@ impl CleanupLog {
     /// Marks the work as complete, so that its remaining resources are kept.
     pub(crate) async fn mark_complete(&self, name: &str) -> io::Result<()> {
         // The record lists no resources, so any worker that finds it will remove it.
-        let done = CleanupRecord {
+        let completion = CleanupRecord {
             keep_ms: u64::try_from(DONE_FOR.as_millis()).ok(),
             ..CleanupRecord::default()
         };
-        self.record_intent(&format!("{name}{DONE}"), &done).await?;
+        self.record_intent(&format!("{name}{DONE}"), &completion)
+            .await?;
         self.delete_record(name).await
     }
 
@@ -213,12 +216,12 @@ impl CleanupLog {
             return Ok(false);
         };
         // Taking a damaged marker for an absent one could delete a published image.
-        let done: CleanupRecord = serde_json::from_slice(&text).map_err(|error| {
+        let completion: CleanupRecord = serde_json::from_slice(&text).map_err(|error| {
             io::Error::other(format!(
                 "the completion marker {marker} is damaged, so its resources are kept: {error}"
             ))
         })?;
-        let until = Timestamp::from_millis(done.renewed_at) + DELAYED;
+        let until = Timestamp::from_millis(completion.renewed_at) + DELAYED;
         Ok(debt.renewed_at < until.as_millis())
     }
 
@@ -328,19 +331,19 @@ impl CleanupLog {
     /// none existed.
     async fn remove(&self, name: &str, debt: &CleanupRecord) -> Result<bool, AzureError> {
         let mut absent = true;
-        let named = debt.resources.iter().chain(&debt.parts);
-        for target in named.filter(|target| self.may_delete(debt, target)) {
+        let targets = debt.resources.iter().chain(&debt.parts);
+        for target in targets.filter(|target| self.may_delete(debt, target)) {
             let read = ArmCall::new(Method::GET, &**target);
-            let found = match self.azure.read(&read, WITHIN).await {
-                Ok(found) => found,
+            let resource = match self.azure.read(&read, WITHIN).await {
+                Ok(resource) => resource,
                 Err(problem) if problem.class == ErrorClass::NotFound => continue,
                 Err(problem) => return Err(problem),
             };
-            let run = found
+            let run = resource
                 .pointer(&format!("/tags/{RUN}"))
                 .and_then(Value::as_str);
             let came_with = run.is_none() && debt.parts.contains(target);
-            let farm = found["tags"][FARM].as_str();
+            let farm = resource["tags"][FARM].as_str();
             let is_foreign = farm.is_some() && farm != debt.farm.as_deref();
             if is_foreign || (run != Some(&*debt.run) && !came_with) {
                 // An unrelated resource with the same name.
@@ -356,12 +359,12 @@ impl CleanupLog {
             {
                 // A resource cannot be deleted while it has an active SAS.
                 let end = ArmCall::new(Method::POST, format!("{path}/endGetAccess?{version}"));
-                let ended = self.azure.run(&end.idempotent(), WITHIN).await;
-                ended.map_err(|error| error.problem().clone())?;
+                let result = self.azure.run(&end.idempotent(), WITHIN).await;
+                result.map_err(|error| error.problem().clone())?;
             }
             let delete = ArmCall::new(Method::DELETE, &**target);
-            let ended = self.azure.run(&delete, WITHIN).await;
-            ended.map_err(|error| error.problem().clone())?;
+            let result = self.azure.run(&delete, WITHIN).await;
+            result.map_err(|error| error.problem().clone())?;
         }
         Ok(absent)
     }

@@ -46,12 +46,12 @@ pub async fn examine(table: &Value, clock: SharedClock) -> Vec<PreflightFinding>
     let (settings, (azure, wire), scope) = match prepared {
         Ok(prepared) => prepared,
         Err(err) => {
-            let said = oast_daemon::telemetry::chain(&err).to_string();
+            let detail = oast_daemon::telemetry::chain(&err).to_string();
             let fix = "docs/guides/azure.md lists the keys of [azure]";
             return vec![finding(
                 "configuration",
                 PreflightOutcome::Failed,
-                said,
+                detail,
                 Some(fix),
             )];
         }
@@ -74,21 +74,21 @@ impl DoctorRun {
         &mut self,
         name: &str,
         outcome: PreflightOutcome,
-        said: String,
+        detail: String,
         fix: Option<&str>,
     ) {
-        self.findings.push(finding(name, outcome, said, fix));
+        self.findings.push(finding(name, outcome, detail, fix));
     }
 
     async fn run(&mut self, settings: &AzureSettings) {
         let audience = self.azure.cloud().manager_audience.clone();
         if let Err(err) = self.azure.tokens().token(&audience).await {
             let fix = "assign a managed identity to the VM, or set a different azure.credential";
-            let said = oast_daemon::telemetry::chain(&err).to_string();
-            return self.add_finding("identity", PreflightOutcome::Failed, said, Some(fix));
+            let detail = oast_daemon::telemetry::chain(&err).to_string();
+            return self.add_finding("identity", PreflightOutcome::Failed, detail, Some(fix));
         }
-        let said = "Azure issued a token".to_owned();
-        self.add_finding("identity", PreflightOutcome::Passed, said, None);
+        let detail = "Azure issued a token".to_owned();
+        self.add_finding("identity", PreflightOutcome::Passed, detail, None);
 
         let GroupScope {
             subscription,
@@ -114,11 +114,11 @@ impl DoctorRun {
                     .await;
             }
             Err(err) => {
-                let said = oast_daemon::telemetry::chain(&err).to_string();
+                let detail = oast_daemon::telemetry::chain(&err).to_string();
                 self.add_finding(
                     "gallery",
                     PreflightOutcome::Failed,
-                    said,
+                    detail,
                     Some("set azure.gallery to the name or ID of a gallery"),
                 );
             }
@@ -135,13 +135,16 @@ impl DoctorRun {
         call: Result<ArmCall, AzureError>,
         fix: &str,
     ) -> bool {
-        let found = match call {
+        let resource = match call {
             Ok(call) => self.azure.read(&call, WITHIN).await,
             Err(problem) => Err(problem),
         };
-        match found {
-            Ok(found) => {
-                let id = found.get("id").and_then(Value::as_str).unwrap_or_default();
+        match resource {
+            Ok(resource) => {
+                let id = resource
+                    .get("id")
+                    .and_then(Value::as_str)
+                    .unwrap_or_default();
                 self.add_finding(name, PreflightOutcome::Passed, id.to_owned(), None);
                 true
             }
@@ -165,11 +168,11 @@ impl DoctorRun {
     }
 
     async fn check_permissions(&mut self) {
-        let listed = self
+        let granted_permissions = self
             .azure
             .list(&groups::permissions(&self.scope), WITHIN)
             .await;
-        let permissions = match listed {
+        let permissions = match granted_permissions {
             Ok(permissions) => permissions,
             Err(problem) => {
                 let fix =
@@ -202,16 +205,16 @@ impl DoctorRun {
             .filter(|action| !groups::allows(&permissions, action));
         let missing: Vec<&str> = missing.copied().collect();
         if missing.is_empty() {
-            let said = format!("all {} that a worker needs", ACTIONS.len());
-            return self.add_finding("permissions", PreflightOutcome::Passed, said, None);
+            let detail = format!("all {} that a worker needs", ACTIONS.len());
+            return self.add_finding("permissions", PreflightOutcome::Passed, detail, None);
         }
         let fix = format!(
             "add these actions to the identity's role on {}:\n{}",
             self.scope.path(),
             missing.join("\n")
         );
-        let said = format!("{} of {} are missing", missing.len(), ACTIONS.len());
-        self.add_finding("permissions", PreflightOutcome::Failed, said, Some(&fix));
+        let detail = format!("{} of {} are missing", missing.len(), ACTIONS.len());
+        self.add_finding("permissions", PreflightOutcome::Failed, detail, Some(&fix));
     }
 
     /// Checks the role on the resources that may be outside the worker's group.
@@ -228,9 +231,10 @@ impl DoctorRun {
                 needed.publish(&self.scope.path(), &gallery, false);
             }
         }
-        let found = self.checks.access(&needed).await.into_iter();
-        self.findings
-            .extend(found.map(|found| fleets::convert("permissions", found)));
+        let access_findings = self.checks.access(&needed).await.into_iter();
+        self.findings.extend(
+            access_findings.map(|access_findings| fleets::convert("permissions", access_findings)),
+        );
     }
 
     /// Checks that a VM of each of the worker's sizes can be created.
@@ -239,8 +243,8 @@ impl DoctorRun {
         let quotas = match self.checks.quotas(&self.scope.subscription, region).await {
             Ok(quotas) => quotas,
             Err(problem) => {
-                let found = unchecked(&format!("the quota in {region}"), &problem, quota::GRANT);
-                return self.findings.push(fleets::convert("quota", found));
+                let finding = unchecked(&format!("the quota in {region}"), &problem, quota::GRANT);
+                return self.findings.push(fleets::convert("quota", finding));
             }
         };
         let sizes = &settings.sizes;

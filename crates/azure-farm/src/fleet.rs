@@ -152,8 +152,8 @@ impl ProviderInner {
         of: SetSelector<'_>,
         since: Duration,
     ) -> ProviderResult<InventorySnapshot> {
-        let looked = self.looks.snapshot_since(since, of).await;
-        looked.map_err(|problem| provider_error("list the scale sets", &problem))
+        let snapshot_result = self.looks.snapshot_since(since, of).await;
+        snapshot_result.map_err(|problem| provider_error("list the scale sets", &problem))
     }
 
     /// Returns a fresh observation of one set.
@@ -170,28 +170,30 @@ impl ProviderInner {
         call: Result<ArmCall, AzureError>,
     ) -> ProviderResult<OperationStart> {
         let call = call.map_err(|problem| provider_error(doing, &problem))?;
-        let begun = self.begin(&call).await;
+        let begin_result = self.begin(&call).await;
         self.looks.notify_changed(set);
-        begun.map_err(|problem| provider_error(doing, &problem))
+        begin_result.map_err(|problem| provider_error(doing, &problem))
     }
 
     /// Creates or updates a scale set, on condition that it is as it was observed.
     async fn put(
         &self,
-        known: Option<&ObservedSet>,
+        observed_set: Option<&ObservedSet>,
         call: ArmCall,
         within: Duration,
         doing: &str,
     ) -> ProviderResult<()> {
-        let call = match known {
+        let call = match observed_set {
             Some(set) => call.if_match(&*set.etag),
             None => call.if_absent(),
         };
         let failed = |problem: &AzureError| provider_error(doing, problem);
-        let begun = self.begin(&call).await;
-        if let OperationStart::Running(mut operation) = begun.map_err(|problem| failed(&problem))? {
-            let ended = self.azure.follow(&mut operation, within).await;
-            ended.map_err(|error| failed(error.problem()))?;
+        let begin_result = self.begin(&call).await;
+        if let OperationStart::Running(mut operation) =
+            begin_result.map_err(|problem| failed(&problem))?
+        {
+            let result = self.azure.follow(&mut operation, within).await;
+            result.map_err(|error| failed(error.problem()))?;
         }
         Ok(())
     }
@@ -217,9 +219,10 @@ impl ProviderInner {
     /// The back end that creates and changes a set's instances. A missing set gets the Flexible
     /// back end, which reports that it has no instances.
     async fn back_end(&self, set: &str) -> ProviderResult<Box<dyn BackEnd + '_>> {
-        let known = self.looks.set(set).await;
-        let known = known.map_err(|problem| provider_error("list the scale sets", &problem))?;
-        Ok(match known.filter(|set| set.record.is_uniform()) {
+        let observed_set = self.looks.set(set).await;
+        let observed_set =
+            observed_set.map_err(|problem| provider_error("list the scale sets", &problem))?;
+        Ok(match observed_set.filter(|set| set.record.is_uniform()) {
             Some(set) => Box::new(UniformSet { inner: self, set }),
             None => Box::new(FlexibleSet(self)),
         })
@@ -243,16 +246,16 @@ impl ProviderInner {
             .map(|set| UniformSet { inner: self, set })
             .collect();
         let members = join_all(uniform.iter().map(|set| set.members(since))).await;
-        let mut seen = Vec::new();
+        let mut uniform_sets = Vec::new();
         for (set, members) in uniform.iter().zip(members) {
             match members {
-                Ok(members) => seen.push((set, members)),
+                Ok(members) => uniform_sets.push((set, members)),
                 // The set was deleted after the listing.
                 Err(error) if error.kind == ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
-        let uniform = seen;
+        let uniform = uniform_sets;
         for set in &flexible {
             FlexibleSet(self).sweep(set).await;
             FlexibleSet(self).install_log_agents(set).await;
@@ -288,13 +291,13 @@ impl ProviderInner {
                 );
             }
         }
-        let made = flexible
+        let flexible_views = flexible
             .iter()
             .map(|set| FlexibleSet(self).observation(set));
-        let given = uniform
+        let uniform_views = uniform
             .iter()
             .map(|(set, members)| set.observation(members));
-        let sets = made.chain(given).collect();
+        let sets = flexible_views.chain(uniform_views).collect();
         Ok((FleetObservation { sets, room }, every.unwrap_or(ROUND)))
     }
 
@@ -365,33 +368,33 @@ impl DesiredSet {
     }
 
     /// Whether the existing set matches the desired state. Fails if it cannot be changed to match.
-    fn is_satisfied_by(&self, known: &ObservedSet) -> ProviderResult<bool> {
-        if known.region != self.region {
-            let (now, region) = (&known.region, &self.region);
+    fn is_satisfied_by(&self, observed_set: &ObservedSet) -> ProviderResult<bool> {
+        if observed_set.region != self.region {
+            let (now, region) = (&observed_set.region, &self.region);
             let reason =
                 format!("it is in {now}; a set cannot move to {region}: give it another name");
             return Err(self.permanent_error(reason));
         }
-        if known.record.is_uniform() != self.record.is_uniform() {
-            let now = known.record.machines.orchestration.as_str();
+        if observed_set.record.is_uniform() != self.record.is_uniform() {
+            let now = observed_set.record.machines.orchestration.as_str();
             let reason = format!(
                 "its orchestration is {now}, which cannot be changed: give the set another name"
             );
             return Err(self.permanent_error(reason));
         }
-        Ok(known.record.has_same_settings(&self.record))
+        Ok(observed_set.record.has_same_settings(&self.record))
     }
 
     /// The desired tags, preserving those set by others.
     fn tags(
         &self,
-        known: Option<&ObservedSet>,
-        ended: &BTreeSet<String>,
+        observed_set: Option<&ObservedSet>,
+        ended_instances: &BTreeSet<String>,
     ) -> BTreeMap<String, String> {
-        let mut tags = known.map(|set| set.tags.clone()).unwrap_or_default();
+        let mut tags = observed_set.map(|set| set.tags.clone()).unwrap_or_default();
         merge_tags(&mut tags, &self.tags);
         merge_tags(&mut tags, &self.options.vm.tags);
-        self.record.write(&mut tags, ended);
+        self.record.write(&mut tags, ended_instances);
         owner::make_room(&mut tags);
         tags
     }
@@ -484,7 +487,7 @@ impl FleetProvider for AzureProvider {
         spec: &SetSpec,
     ) -> ProviderResult<SetObservation> {
         let inner = &self.inner;
-        let wanted = inner.prepare(spec).await?;
+        let desired_set = inner.prepare(spec).await?;
         let mut since = Duration::ZERO;
         let mut reason = "Azure does not list it yet".to_owned();
         // Read again after creating the set, because the response to a write is not an observation.
@@ -492,24 +495,27 @@ impl FleetProvider for AzureProvider {
             let look = inner
                 .inventory_since(SetSelector::Set(&spec.name), since)
                 .await?;
-            let known = look.set(&spec.name);
-            if let Some(set) = known
-                && wanted.is_satisfied_by(set)?
+            let observed_set = look.set(&spec.name);
+            if let Some(set) = observed_set
+                && desired_set.is_satisfied_by(set)?
             {
                 return inner.observe_set(set, since).await;
             }
-            let written = match known {
+            let write_result = match observed_set {
                 Some(set)
-                    if set.adopted_as().is_some() || set.record.same_settings(&wanted.record) =>
+                    if set.adopted_as().is_some()
+                        || set.record.same_settings(&desired_set.record) =>
                 {
-                    adoption::update_record(inner, set, &wanted).await
+                    adoption::update_record(inner, set, &desired_set).await
                 }
-                _ if wanted.record.is_uniform() => uniform::put(inner, known, &wanted).await,
-                _ => flexible::put(inner, known, &wanted).await,
+                _ if desired_set.record.is_uniform() => {
+                    uniform::put(inner, observed_set, &desired_set).await
+                }
+                _ => flexible::put(inner, observed_set, &desired_set).await,
             };
             inner.looks.notify_set_changed(&spec.name);
             since = inner.clock.monotonic();
-            match written {
+            match write_result {
                 Ok(()) => {}
                 // The set was written concurrently, perhaps with the same settings.
                 Err(error) if matches!(error.kind, ErrorKind::Conflict { .. }) => {
@@ -523,7 +529,7 @@ impl FleetProvider for AzureProvider {
         }
         Err(ProviderError {
             kind: ErrorKind::Transient,
-            doing: wanted.action_description(),
+            doing: desired_set.action_description(),
             reason,
         })
     }
@@ -531,23 +537,26 @@ impl FleetProvider for AzureProvider {
     async fn delete_set(&self, _operation_id: &str, set: &str) -> ProviderResult<()> {
         let inner = &self.inner;
         let look = inner.fresh_inventory(set).await?;
-        let found = look.set(set);
-        let Some(found) = found.filter(|set| !inner.owner.has_foreign_tag(&set.tags)) else {
+        let observed_set = look.set(set);
+        let Some(observed_set) = observed_set.filter(|set| !inner.owner.has_foreign_tag(&set.tags))
+        else {
             return Ok(());
         };
         // Azure itself deletes the VMs that it created.
-        for machine in found.machines.iter().filter(|one| !one.is_leaving()) {
-            FlexibleSet(inner).remove(&found.name, machine).await?;
+        for machine in observed_set.machines.iter().filter(|one| !one.is_leaving()) {
+            FlexibleSet(inner)
+                .remove(&observed_set.name, machine)
+                .await?;
         }
         let doing = format!("delete scale set {set}");
-        let begun = inner
-            .start_operation(set, &doing, sets::delete(&inner.scope, &found.name))
+        let begin_result = inner
+            .start_operation(set, &doing, sets::delete(&inner.scope, &observed_set.name))
             .await;
         inner.looks.notify_set_changed(set);
         // Azure does not document whether a set can be deleted while its VMs are still being
         // deleted.
-        begun.map(drop).map_err(|error| match error.kind {
-            ErrorKind::Permanent if !found.machines.is_empty() => ProviderError {
+        begin_result.map(drop).map_err(|error| match error.kind {
+            ErrorKind::Permanent if !observed_set.machines.is_empty() => ProviderError {
                 kind: ErrorKind::Throttled { retry_after: BUSY },
                 ..error
             },

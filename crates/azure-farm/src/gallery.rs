@@ -252,8 +252,8 @@ impl PublishJob<'_> {
         if !is_started && (is_early || !routes.is_empty()) {
             self.start_replica(&traits).await?;
         }
-        let made = self.make_fast_copies(&traits, &routes).await;
-        let test_route = of_tests.filter(|route| made.routes.contains(route));
+        let result = self.make_fast_copies(&traits, &routes).await;
+        let test_route = of_tests.filter(|route| result.routes.contains(route));
         let tests_replica = test_route.is_none() && !self.copy.tests.is_empty();
         if tests_replica {
             self.complete_replica(&traits).await?;
@@ -271,7 +271,7 @@ impl PublishJob<'_> {
             }
             self.finish().await?;
         }
-        Ok(made)
+        Ok(result)
     }
 
     /// Keeps the full replica for good, and gives up the fast copies.
@@ -345,12 +345,12 @@ impl PublishJob<'_> {
     }
 
     /// Fails unless an earlier attempt or task of this run has made the resource.
-    fn check_owner(&self, found: &Value) -> Result<(), AttemptError> {
-        let has_own_content = found["tags"][DIGEST] == self.copy.image.disk_digest.to_string();
-        if has_own_content && !self.copies.cleanup_log.owner.is_foreign(found) {
+    fn check_owner(&self, existing: &Value) -> Result<(), AttemptError> {
+        let has_own_content = existing["tags"][DIGEST] == self.copy.image.disk_digest.to_string();
+        if has_own_content && !self.copies.cleanup_log.owner.is_foreign(existing) {
             return Ok(());
         }
-        let (id, run) = (found["id"].as_str().unwrap_or_default(), self.copy.run);
+        let (id, run) = (existing["id"].as_str().unwrap_or_default(), self.copy.run);
         Err(AttemptError::failed(format!(
             "{id} belongs to another farm: `oast retry {run}` publishes with a new version \
              number. Give each farm its own `azure.gallery` and `azure.group`"
@@ -395,8 +395,8 @@ impl PublishJob<'_> {
             resources: reads.into_iter().map(|call| call.target).collect(),
             ..CleanupRecord::default()
         };
-        let written = self.copies.cleanup_log.record_intent(name, &debt).await;
-        written
+        let write_result = self.copies.cleanup_log.record_intent(name, &debt).await;
+        write_result
             .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
     }
 
@@ -523,12 +523,12 @@ impl PublishJob<'_> {
 
     async fn ensure_definition(&self, traits: &ImageTraits) -> Result<(), AttemptError> {
         let image = self.copy.name.as_str();
-        let found = self
+        let existing_definition = self
             .copies
             .ask
             .get_optional("read the image definition", self.definition.get());
-        if let Some(found) = found.await? {
-            let conflict = definition::conflict(image, &found, traits);
+        if let Some(existing_definition) = existing_definition.await? {
+            let conflict = definition::conflict(image, &existing_definition, traits);
             return conflict.map_or(Ok(()), |conflict| Err(AttemptError::failed(conflict)));
         }
         let gallery = &self.definition.gallery;

@@ -92,8 +92,12 @@ impl Default for ShipConfig {
 impl Validate for ShipConfig {
     fn validate(&self, problems: &mut ConfigProblems) {
         problems.require(!self.farm.is_empty(), "farm", "is required");
-        let told = !self.endpoint.is_empty() || !self.traces.is_empty();
-        problems.require(told, "endpoint", "is required unless `traces` is set");
+        let has_destination = !self.endpoint.is_empty() || !self.traces.is_empty();
+        problems.require(
+            has_destination,
+            "endpoint",
+            "is required unless `traces` is set",
+        );
         let whole = self.endpoint.is_empty() == self.rule.is_empty();
         problems.require(whole, "rule", "requires `endpoint`: set both or neither");
         let http =

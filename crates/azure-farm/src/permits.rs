@@ -89,8 +89,8 @@ impl CallMeter for PermitClient {
     fn attempted(&self, attempt: &CallAttempt<'_>) {
         self.counted.attempted(attempt);
         for said in &attempt.account.remaining {
-            let named = attempt.touched.iter();
-            if let Some(touched) = named.rev().find(|one| one.limit.name == said.name) {
+            let touched_limits = attempt.touched.iter();
+            if let Some(touched) = touched_limits.rev().find(|one| one.limit.name == said.name) {
                 self.calls.hear(LimitFeedback {
                     limit: self.limit(touched),
                     left: Some(u32::try_from(said.left).unwrap_or(u32::MAX)),

@@ -126,8 +126,8 @@ impl PreflightChecks {
                     )
                 };
                 if version == "latest" {
-                    let listed = self.image(call(None)).await?;
-                    let Some(latest) = latest_version(&listed) else {
+                    let listing = self.image(call(None)).await?;
+                    let Some(latest) = latest_version(&listing) else {
                         return Ok(ImageTraits::default());
                     };
                     call(Some(latest))
@@ -146,8 +146,8 @@ impl PreflightChecks {
             return Ok(planned.sizes.to_vec());
         };
         let list = async || {
-            let listed = self.azure.list(&call, OPTIONAL_READ).await;
-            Arc::new(listed.map_or_else(
+            let listing = self.azure.list(&call, OPTIONAL_READ).await;
+            Arc::new(listing.map_or_else(
                 |problem| skip_check(&call, &problem),
                 |all| sizes::catalog(&all),
             ))
@@ -248,8 +248,8 @@ fn skip_check(call: &ArmCall, problem: &AzureError) -> Value {
     Value::Null
 }
 
-fn latest_version(listed: &Value) -> Option<&str> {
-    let names = listed
+fn latest_version(listing: &Value) -> Option<&str> {
+    let names = listing
         .as_array()?
         .iter()
         .filter_map(|one| one["name"].as_str());

@@ -223,8 +223,8 @@ impl AzureSettings {
             "/subscriptions/{}/resourceGroups/{}",
             self.subscription, self.group
         );
-        let mut listed = self.sources.iter().flatten();
-        if listed.any(|source| begins(source)) {
+        let mut sources = self.sources.iter().flatten();
+        if sources.any(|source| begins(source)) {
             return None;
         }
         let way = "an operator may add it to `sources` in [azure] of the workers' configuration";

@@ -37,8 +37,8 @@ impl TaskClient {
         call: Result<ArmCall, AzureError>,
     ) -> Result<(), AttemptError> {
         let call = call.map_err(|problem| attempt_error(doing, &problem))?;
-        let begun = self.0.begin(&call, CALL).await;
-        begun
+        let begin_result = self.0.begin(&call, CALL).await;
+        begin_result
             .map(drop)
             .map_err(|problem| attempt_error(doing, &problem))
     }
@@ -53,8 +53,8 @@ impl TaskClient {
         within: Duration,
     ) -> Result<Option<Value>, AttemptError> {
         let call = call.map_err(|problem| attempt_error(doing, &problem))?;
-        let ended = self.0.run_expecting(&call, Some(usual), within).await;
-        ended.map_err(|error| operation_attempt_error(doing, &error))
+        let result = self.0.run_expecting(&call, Some(usual), within).await;
+        result.map_err(|error| operation_attempt_error(doing, &error))
     }
 
     /// Makes a call and waits for its operation to complete.
@@ -65,7 +65,7 @@ impl TaskClient {
         within: Duration,
     ) -> Result<Option<Value>, AttemptError> {
         let call = call.map_err(|problem| attempt_error(doing, &problem))?;
-        let ended = self.0.run(&call, within).await;
-        ended.map_err(|error| operation_attempt_error(doing, &error))
+        let result = self.0.run(&call, within).await;
+        result.map_err(|error| operation_attempt_error(doing, &error))
     }
 }

@@ -49,9 +49,9 @@ impl UnpublishJob<'_> {
         // A shallow version would keep its definition from being deleted.
         let prefix = format!("{}-", copy_name(self.removal.run));
         self.cleanup_log.remove_now(&prefix).await?;
-        let listed = self.definitions().await;
+        let listing = self.definitions().await;
         let definitions =
-            listed.map_err(|problem| attempt_error("list the image definitions", &problem))?;
+            listing.map_err(|problem| attempt_error("list the image definitions", &problem))?;
         let mut regions = Vec::new();
         for (definition, is_created_by_oast) in definitions {
             regions.push(self.clear(definition, is_created_by_oast));
@@ -82,7 +82,7 @@ impl UnpublishJob<'_> {
         };
         let image = self.removal.version.image.as_str();
         let prefix = format!("{}.", external_name(image));
-        let mut found = Vec::new();
+        let mut definitions = Vec::new();
         for body in &all {
             let name = body["name"].as_str().unwrap_or_default();
             if name.to_lowercase().starts_with(&prefix) {
@@ -91,10 +91,10 @@ impl UnpublishJob<'_> {
                     gallery: self.gallery.clone(),
                     image: ArmName::new(name)?,
                 };
-                found.push((definition, body["tags"]["oast-image"] == image));
+                definitions.push((definition, body["tags"]["oast-image"] == image));
             }
         }
-        Ok(found)
+        Ok(definitions)
     }
 
     async fn delete_version(&self, definition: &ImageDefinition) -> Result<(), AttemptError> {
@@ -103,10 +103,10 @@ impl UnpublishJob<'_> {
         let place = format!("gallery version {}/{name}", definition.image);
         let (reading, deleting) = (format!("read {place}"), format!("delete {place}"));
         let call = definition.get_version(&name);
-        let Some(found) = self.ask.get_optional(&reading, call).await? else {
+        let Some(existing) = self.ask.get_optional(&reading, call).await? else {
             return Ok(());
         };
-        if !self.is_ours(&found) {
+        if !self.is_ours(&existing) {
             warn!(
                 version = %self.removal.version,
                 place, "A gallery version of the same name belongs to another farm; keeping it."

@@ -220,10 +220,10 @@ impl AttestationVerifier {
     }
 
     async fn check_chain(&self, message: &SignedMessage) -> Result<(), AttestationError> {
-        let mut known = self.intermediates.clone();
+        let mut intermediates = self.intermediates.clone();
         let mut last = message.signer.clone();
         for _ in 0..=CHAIN_MAX {
-            match message.verify_chain(&self.roots, &known, self.clock.wall()) {
+            match message.verify_chain(&self.roots, &intermediates, self.clock.wall()) {
                 Err(SignedMessageError::UnknownIssuer) if !last.is_root() => {}
                 Err(SignedMessageError::UnknownIssuer) => break,
                 verified => return verified.map_err(AttestationError::Message),
@@ -236,7 +236,7 @@ impl AttestationVerifier {
                     None => break,
                 },
             };
-            known.push(last.clone());
+            intermediates.push(last.clone());
         }
         Err(AttestationError::Untrusted(printable(last.issuer_name())))
     }

@@ -38,6 +38,6 @@ pub use upload::{UploadError, UploadOptions, UploadStats, VerifyMode, upload};
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(io::Error::other)?
+    let result = tokio::task::spawn_blocking(work).await;
+    result.map_err(io::Error::other)?
 }

@@ -68,9 +68,9 @@ impl Default for PollingPolicy {
 
 impl PollingPolicy {
     /// The delay before a poll. `unsaid` holds the next backoff delay, used if Azure requests none.
-    fn pause(self, wanted: Option<Duration>, unsaid: &mut Duration) -> Duration {
-        if let Some(wanted) = wanted {
-            return wanted.max(self.least);
+    fn pause(self, requested_delay: Option<Duration>, unsaid: &mut Duration) -> Duration {
+        if let Some(requested_delay) = requested_delay {
+            return requested_delay.max(self.least);
         }
         let pause = (*unsaid).min(self.usual);
         *unsaid = pause * 2;
@@ -252,8 +252,8 @@ impl AzureClient {
             clock, wire, meter, ..
         } = &self.inner.options;
         let began = clock.monotonic();
-        let asked = timeout(&**clock, limit, wire.ask(request)).await;
-        let outcome = match asked {
+        let response = timeout(&**clock, limit, wire.ask(request)).await;
+        let outcome = match response {
             Ok(Ok(reply)) if reply.succeeded() => Ok(reply),
             Ok(Ok(reply)) => Err((AzureError::from_response(&reply), Some(reply))),
             Ok(Err(broken)) => Err((AzureError::from_transport_error(&broken), None)),
@@ -266,7 +266,7 @@ impl AzureClient {
                 ))
             }
         };
-        let answered = match &outcome {
+        let last_reply = match &outcome {
             Ok(reply) => Some(reply),
             Err((_, reply)) => reply.as_ref(),
         };
@@ -277,9 +277,9 @@ impl AzureClient {
             operation: operation(&call.method, &call.target),
             id: id.and_then(|id| id.to_str().ok()).unwrap_or_default(),
             touched,
-            status: answered.map(|reply| reply.status),
+            status: last_reply.map(|reply| reply.status),
             problem: outcome.as_ref().err().map(|(problem, _)| problem),
-            account: answered
+            account: last_reply
                 .map(|reply| parse_throttle_headers(&reply.headers))
                 .unwrap_or_default(),
             took: clock.monotonic().saturating_sub(began),
@@ -340,8 +340,8 @@ impl AzureClient {
         let mut wait = Some(operation.wait.take());
         let mut unsaid = options.polling.least / 2;
         loop {
-            if let Some(wanted) = wait {
-                let usual = options.polling.pause(wanted, &mut unsaid);
+            if let Some(requested_delay) = wait {
+                let usual = options.polling.pause(requested_delay, &mut unsaid);
                 let extra = expected.and_then(|at| until_extra_poll(at, clock.monotonic()));
                 let pause = extra.map_or(usual, |extra| extra.min(usual));
                 if clock.monotonic().saturating_add(pause) >= end {
@@ -367,7 +367,7 @@ impl AzureClient {
             wait = match operation.apply_response(answer, self.cloud())? {
                 PollProgress::Done(result) => return Ok(result),
                 PollProgress::Ask => None,
-                PollProgress::Wait(wanted) => Some(wanted),
+                PollProgress::Wait(requested_delay) => Some(requested_delay),
             };
         }
     }
@@ -397,8 +397,8 @@ impl AzureClient {
     ) -> Result<Option<Value>, OperationError> {
         let clock = &self.inner.options.clock;
         let end = clock.monotonic().saturating_add(within);
-        let begun = self.begin(call, within).await;
-        match begun.map_err(|problem| OperationError::NotBegun { problem })? {
+        let begin_result = self.begin(call, within).await;
+        match begin_result.map_err(|problem| OperationError::NotBegun { problem })? {
             OperationStart::Done(result) => Ok(result),
             OperationStart::Running(mut operation) => {
                 let left = end.saturating_sub(clock.monotonic());
@@ -422,11 +422,12 @@ impl AzureClient {
         let clock = &self.inner.options.clock;
         let end = clock.monotonic().saturating_add(within);
         let left = || end.saturating_sub(clock.monotonic());
-        let begun = self.begin(call, within).await;
-        let mut operation = match begun.map_err(|problem| OperationError::NotBegun { problem })? {
-            OperationStart::Done(result) => return Ok(result),
-            OperationStart::Running(operation) => operation,
-        };
+        let begin_result = self.begin(call, within).await;
+        let mut operation =
+            match begin_result.map_err(|problem| OperationError::NotBegun { problem })? {
+                OperationStart::Done(result) => return Ok(result),
+                OperationStart::Running(operation) => operation,
+            };
         let pause = self.inner.options.polling.least;
         let mut conditions = call.conditions.iter();
         if let Some((_, before)) = conditions.find(|(name, _)| *name == "if-match")
@@ -454,22 +455,22 @@ impl AzureClient {
     pub async fn list(&self, call: &ArmCall, within: Duration) -> Result<Vec<Value>, AzureError> {
         let clock = &self.inner.options.clock;
         let end = clock.monotonic().saturating_add(within);
-        let mut seen = Vec::new();
-        let mut found = Vec::new();
+        let mut visited_pages = Vec::new();
+        let mut items = Vec::new();
         let mut page = call.clone();
         loop {
             let left = end.saturating_sub(clock.monotonic());
             let mut body = self.read(&page, left).await?;
             match body.get_mut("value").map(Value::take) {
-                Some(Value::Array(elements)) => found.extend(elements),
+                Some(Value::Array(elements)) => items.extend(elements),
                 _ => return Err(unreadable("a list without a value")),
             }
             let next = match body.get("nextLink").and_then(Value::as_str) {
-                None | Some("") => return Ok(found),
+                None | Some("") => return Ok(items),
                 Some(link) => trusted_link(link, self.cloud())?,
             };
-            seen.push(std::mem::replace(&mut page.target, next));
-            if seen.len() >= MOST_PAGES || seen.contains(&page.target) {
+            visited_pages.push(std::mem::replace(&mut page.target, next));
+            if visited_pages.len() >= MOST_PAGES || visited_pages.contains(&page.target) {
                 return Err(unreadable("a list with too many pages"));
             }
         }

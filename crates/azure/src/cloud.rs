@@ -153,7 +153,7 @@ const STORAGE_AUDIENCE: &str = "https://storage.azure.com";
 impl CloudSettings {
     /// The host name in the certificates that sign this cloud's attested documents.
     pub(crate) fn signer(&self) -> &'static str {
-        let is_named = |known: &&KnownCloud| Some(known.name) == self.name.as_deref();
+        let is_named = |known_cloud: &&KnownCloud| Some(known_cloud.name) == self.name.as_deref();
         CLOUDS.iter().find(is_named).unwrap_or(&CLOUDS[0]).signer
     }
 
@@ -163,24 +163,27 @@ impl CloudSettings {
     /// The cloud name is unknown, or an address is not safe to send tokens to.
     pub fn resolve(&self) -> Result<CloudEndpoints, CloudConfigError> {
         let name = self.name.as_deref().unwrap_or("public");
-        let known = CLOUDS.iter().find(|known| known.name == name);
-        let known = known.ok_or_else(|| CloudConfigError::Unknown {
+        let known_cloud = CLOUDS.iter().find(|known_cloud| known_cloud.name == name);
+        let known_cloud = known_cloud.ok_or_else(|| CloudConfigError::Unknown {
             name: name.to_owned(),
         })?;
-        let or = |given: &Option<String>, usual: &str| {
-            let text = given.as_deref().unwrap_or(usual);
+        let or = |override_url: &Option<String>, usual: &str| {
+            let text = override_url.as_deref().unwrap_or(usual);
             text.trim_end_matches('/').to_owned()
         };
-        let manager = or(&self.manager, known.manager);
-        let analytics = or(&self.analytics, known.analytics);
+        let manager = or(&self.manager, known_cloud.manager);
+        let analytics = or(&self.analytics, known_cloud.analytics);
         Ok(CloudEndpoints {
             manager_audience: or(&self.manager_audience, &manager),
             manager: address("cloud.manager", &manager)?,
-            authority: address("cloud.authority", &or(&self.authority, known.authority))?,
-            storage_suffix: or(&self.storage_suffix, known.storage_suffix),
+            authority: address(
+                "cloud.authority",
+                &or(&self.authority, known_cloud.authority),
+            )?,
+            storage_suffix: or(&self.storage_suffix, known_cloud.storage_suffix),
             storage_audience: or(&self.storage_audience, STORAGE_AUDIENCE),
-            monitor_audience: or(&self.monitor_audience, known.monitor_audience),
-            vault_audience: or(&self.vault_audience, known.vault_audience),
+            monitor_audience: or(&self.monitor_audience, known_cloud.monitor_audience),
+            vault_audience: or(&self.vault_audience, known_cloud.vault_audience),
             analytics_audience: or(&self.analytics_audience, &analytics),
             analytics: address("cloud.analytics", &analytics)?,
             metadata: address("cloud.metadata", &or(&self.metadata, METADATA))?,
@@ -207,13 +210,13 @@ fn is_local_url(url: &Url) -> bool {
     }
 }
 
-pub(crate) fn address(field: &'static str, given: &str) -> Result<Url, CloudConfigError> {
+pub(crate) fn address(field: &'static str, text: &str) -> Result<Url, CloudConfigError> {
     let wrong = |why: &str| CloudConfigError::Address {
         field,
-        given: given.to_owned(),
+        given: text.to_owned(),
         why: why.to_owned(),
     };
-    let url = Url::parse(given).map_err(|error| wrong(&error.to_string()))?;
+    let url = Url::parse(text).map_err(|error| wrong(&error.to_string()))?;
     if !url.username().is_empty() || url.password().is_some() {
         // The value is omitted, because it may contain a password.
         return Err(CloudConfigError::Address {
@@ -230,7 +233,7 @@ pub(crate) fn address(field: &'static str, given: &str) -> Result<Url, CloudConf
         "http" if is_local_url(&url) => Ok(url),
         _ => Err(CloudConfigError::Clear {
             field,
-            given: given.to_owned(),
+            given: text.to_owned(),
         }),
     }
 }

@@ -63,7 +63,7 @@ impl<Model: DeserializeOwned> ListResult<Model> {
     /// Reads each element separately.
     #[must_use]
     pub fn of(elements: Vec<Value>) -> ListResult<Model> {
-        let mut listed = ListResult {
+        let mut result = ListResult {
             found: Vec::new(),
             unread: Vec::new(),
         };
@@ -71,11 +71,11 @@ impl<Model: DeserializeOwned> ListResult<Model> {
             let id = element.get("id").and_then(Value::as_str);
             let id = id.unwrap_or("without an id").to_owned();
             match serde_json::from_value(element) {
-                Ok(model) => listed.found.push(model),
-                Err(error) => listed.unread.push((id, error.to_string())),
+                Ok(model) => result.found.push(model),
+                Err(error) => result.unread.push((id, error.to_string())),
             }
         }
-        listed
+        result
     }
 }
 

@@ -103,8 +103,8 @@ impl BlobContainer {
     }
 
     async fn properties(&self, name: &str) -> Result<Option<HttpReply>, AzureError> {
-        let asked = capture_blob_request(|blob| blob.get_properties().into_future())?;
-        let request = self.request(name, &asked)?;
+        let sdk_request = capture_blob_request(|blob| blob.get_properties().into_future())?;
+        let request = self.request(name, &sdk_request)?;
         unless_absent(self.sender.send("stat", request).await)
     }
 
@@ -158,7 +158,7 @@ impl BlobContainer {
         if range.is_empty() {
             return Ok(self.properties(name).await?.map(|_| Bytes::new()));
         }
-        let (mut found, mut from) = (BytesMut::new(), range.start);
+        let (mut buffer, mut from) = (BytesMut::new(), range.start);
         while from < range.end {
             let until = range.end.min(from.saturating_add(READ_BYTES_MAX));
             let part = self.read_part(name, from..until, &BlobCondition::Always);
@@ -169,13 +169,13 @@ impl BlobContainer {
             let Some(part) = part else {
                 return Ok(None);
             };
-            found.extend_from_slice(&part.body);
+            buffer.extend_from_slice(&part.body);
             if (part.body.len() as u64) < until - from {
                 break;
             }
             from = until;
         }
-        Ok(Some(found.freeze()))
+        Ok(Some(buffer.freeze()))
     }
 
     /// Avoids the generated client, which requests a checksum that emulators do not provide.
@@ -209,10 +209,10 @@ impl BlobContainer {
         condition: &BlobCondition,
     ) -> Result<(), AzureError> {
         let (mark, metadata) = marked_metadata();
-        let asked = capture_blob_request(|blob| {
+        let sdk_request = capture_blob_request(|blob| {
             blob.put_block_blob(bytes).metadata(metadata).into_future()
         })?;
-        let mut request = self.request(name, &asked)?;
+        let mut request = self.request(name, &sdk_request)?;
         condition.apply(&mut request)?;
         self.write("put", name, request, &mark).await
     }
@@ -232,9 +232,9 @@ impl BlobContainer {
             let seconds = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             metadata.insert(TRASHED, seconds.to_string());
         }
-        let asked =
+        let sdk_request =
             capture_blob_request(|blob| blob.set_metadata().metadata(metadata).into_future())?;
-        let mut request = self.request(name, &asked)?;
+        let mut request = self.request(name, &sdk_request)?;
         condition.apply(&mut request)?;
         self.write("mark", name, request, &mark).await
     }
@@ -266,8 +266,8 @@ impl BlobContainer {
     /// See [`BlobContainer::stat`].
     pub async fn append(&self, name: &str, at: u64, bytes: Bytes) -> Result<u64, AzureError> {
         if at == 0 {
-            let asked = capture_blob_request(|blob| blob.put_append_blob().into_future())?;
-            let mut request = self.request(name, &asked)?;
+            let sdk_request = capture_blob_request(|blob| blob.put_append_blob().into_future())?;
+            let mut request = self.request(name, &sdk_request)?;
             BlobCondition::Absent.apply(&mut request)?;
             match self.sender.send("append", request).await {
                 Ok(_) if bytes.is_empty() => return Ok(0),
@@ -279,12 +279,12 @@ impl BlobContainer {
         }
         if !bytes.is_empty() {
             let end = at.saturating_add(bytes.len() as u64);
-            let asked = capture_blob_request(|blob| {
+            let sdk_request = capture_blob_request(|blob| {
                 let position = ConditionAppendPosition::new(at);
                 let append = blob.append_block(bytes);
                 append.condition_append_position(position).into_future()
             })?;
-            let request = self.request(name, &asked)?;
+            let request = self.request(name, &sdk_request)?;
             let Err(problem) = self.sender.send("append", request).await else {
                 return Ok(end);
             };
@@ -302,14 +302,14 @@ impl BlobContainer {
     /// # Errors
     /// See [`BlobContainer::stat`].
     pub async fn delete(&self, name: &str, etag: Option<&str>) -> Result<bool, AzureError> {
-        let asked = capture_blob_request(|blob| {
+        let sdk_request = capture_blob_request(|blob| {
             let mut delete = blob.delete();
             if let Some(etag) = etag {
                 delete = delete.if_match(IfMatchCondition::Match(format!("\"{etag}\"")));
             }
             delete.into_future()
         })?;
-        let request = self.request(name, &asked)?;
+        let request = self.request(name, &sdk_request)?;
         let Err(problem) = self.sender.send("delete", request).await else {
             return Ok(true);
         };
@@ -334,7 +334,7 @@ impl BlobContainer {
         by_folder: bool,
         marker: Option<String>,
     ) -> Result<BlobPage, AzureError> {
-        let asked = capture_blob_request(|blob| {
+        let sdk_request = capture_blob_request(|blob| {
             let mut list = blob.container_client().list_blobs().include_metadata(true);
             if !prefix.is_empty() {
                 list = list.prefix(Prefix::new(prefix.to_owned()));
@@ -347,15 +347,22 @@ impl BlobContainer {
             }
             async move { list.into_stream().next().await }
         })?;
-        let reply = self.sender.send("list", self.request("", &asked)?).await?;
+        let reply = self
+            .sender
+            .send("list", self.request("", &sdk_request)?)
+            .await?;
         listing::read_page(&String::from_utf8_lossy(&reply.body))
     }
 
     /// Redirects a request from the generated client to a blob, or without a name to the container.
-    fn request(&self, name: &str, asked: &azure_core::Request) -> Result<HttpRequest, AzureError> {
+    fn request(
+        &self,
+        name: &str,
+        sdk_request: &azure_core::Request,
+    ) -> Result<HttpRequest, AzureError> {
         let mut url = self.url.blob(name);
-        url.set_query(asked.url().query().filter(|query| !query.is_empty()));
-        to_http_request(url, asked)
+        url.set_query(sdk_request.url().query().filter(|query| !query.is_empty()));
+        to_http_request(url, sdk_request)
     }
 }
 

@@ -228,7 +228,7 @@ impl LongRunningOperation {
         answer: Result<&HttpReply, AzureError>,
         cloud: &CloudEndpoints,
     ) -> Result<PollProgress, OperationError> {
-        let taken = match (self.phase, answer) {
+        let progress = match (self.phase, answer) {
             (PollPhase::Status, Ok(reply)) => self.apply_status(reply, cloud),
             (PollPhase::Location, Ok(reply)) => self.apply_location(reply, cloud),
             (PollPhase::Resource | PollPhase::Result, Ok(reply)) => self.apply_resource(reply),
@@ -248,7 +248,7 @@ impl LongRunningOperation {
             }
             (_, Err(problem)) => Err(problem),
         };
-        taken.map_err(|problem| match &*problem.code {
+        progress.map_err(|problem| match &*problem.code {
             ours::OPERATION_LOST => OperationError::Lost { problem },
             // An unparsable response may succeed on the next poll.
             ours::UNREADABLE => OperationError::Running { problem },
@@ -262,17 +262,17 @@ impl LongRunningOperation {
         cloud: &CloudEndpoints,
     ) -> Result<PollProgress, AzureError> {
         let body = body(reply)?.unwrap_or(Value::Null);
-        let said =
+        let state_text =
             text(&body, &["status"]).or_else(|| text(&body, &["properties", "provisioningState"]));
         self.misses = 0;
-        let Some(said) = said else {
+        let Some(state_text) = state_text else {
             // A 202 without a body, as a Location would return.
             return match reply.status {
                 202 => Ok(PollProgress::Wait(retry_after(&reply.headers))),
                 _ => Err(unreadable("the operation's response has no status")),
             };
         };
-        match outcome(&said) {
+        match outcome(&state_text) {
             ProvisioningState::Running => {
                 if let Some(link) = reply.header("azure-asyncoperation") {
                     self.status = Some(trusted_link(link, cloud)?);
@@ -390,8 +390,8 @@ enum ProvisioningState {
     Ended(&'static str),
 }
 
-fn outcome(said: &str) -> ProvisioningState {
-    match said.to_ascii_lowercase().as_str() {
+fn outcome(state_text: &str) -> ProvisioningState {
+    match state_text.to_ascii_lowercase().as_str() {
         "succeeded" => ProvisioningState::Done,
         "failed" => ProvisioningState::Ended("Failed"),
         "canceled" | "cancelled" => ProvisioningState::Ended("Canceled"),
@@ -401,13 +401,13 @@ fn outcome(said: &str) -> ProvisioningState {
 
 /// A resource's state. One without a provisioningState is done.
 fn state(body: Option<&Value>) -> ProvisioningState {
-    let said = body.and_then(|body| text(body, &["properties", "provisioningState"]));
-    said.map_or(ProvisioningState::Done, |said| outcome(&said))
+    let state_text = body.and_then(|body| text(body, &["properties", "provisioningState"]));
+    state_text.map_or(ProvisioningState::Done, |state_text| outcome(&state_text))
 }
 
 fn text(value: &Value, path: &[&str]) -> Option<String> {
-    let found = path.iter().try_fold(value, |value, name| value.get(name))?;
-    Some(found.as_str()?.to_owned())
+    let field = path.iter().try_fold(value, |value, name| value.get(name))?;
+    Some(field.as_str()?.to_owned())
 }
 
 fn body(reply: &HttpReply) -> Result<Option<Value>, AzureError> {

@@ -193,9 +193,9 @@ impl AzureError {
     /// Creates an error from a failure response.
     #[must_use]
     pub fn from_response(reply: &HttpReply) -> AzureError {
-        let said = RawError::read(reply);
+        let raw_error = RawError::read(reply);
         let retry_after = retry_after(&reply.headers);
-        let mut problem = said.classify(Some(reply.status), retry_after);
+        let mut problem = raw_error.classify(Some(reply.status), retry_after);
         problem.request_id = request_id(&reply.headers);
         // After a gateway timeout or failure, the request's outcome is unknown.
         problem.may_be_done = matches!(reply.status, 408 | 500 | 502 | 504);
@@ -205,14 +205,14 @@ impl AzureError {
     /// Creates an error from a failed operation's `error`, which may be absent.
     #[must_use]
     pub fn of_operation(error: Option<&Value>, status: &str, headers: &HeaderMap) -> AzureError {
-        let mut said = error.map(RawError::of_json).unwrap_or_default();
-        if said.code.is_empty() {
-            said.code = format!("Operation{status}");
+        let mut raw_error = error.map(RawError::of_json).unwrap_or_default();
+        if raw_error.code.is_empty() {
+            raw_error.code = format!("Operation{status}");
         }
-        if said.message.is_empty() {
-            said.message = format!("the operation ended with status {status} and no details");
+        if raw_error.message.is_empty() {
+            raw_error.message = format!("the operation ended with status {status} and no details");
         }
-        let mut problem = said.classify(None, None);
+        let mut problem = raw_error.classify(None, None);
         problem.request_id = request_id(headers);
         problem
     }
@@ -267,21 +267,21 @@ struct RawError {
 
 impl RawError {
     fn read(reply: &HttpReply) -> RawError {
-        let mut said = match serde_json::from_slice::<Value>(&reply.body) {
+        let mut raw_error = match serde_json::from_slice::<Value>(&reply.body) {
             Ok(body) => RawError::of_json(&body),
             Err(_) => RawError::of_xml(&String::from_utf8_lossy(&reply.body)),
         };
         if let Some(code) = reply.header("x-ms-error-code") {
-            code.clone_into(&mut said.code);
+            code.clone_into(&mut raw_error.code);
         }
-        if said.message.is_empty() {
+        if raw_error.message.is_empty() {
             let body = String::from_utf8_lossy(&reply.body);
-            said.message = match body.trim().is_empty() {
+            raw_error.message = match body.trim().is_empty() {
                 true => format!("a {} response without a body", reply.status),
                 false => body.trim().to_owned(),
             };
         }
-        said
+        raw_error
     }
 
     /// Parses `{"error": {...}}`, its inner object alone, or Entra ID's two strings.
@@ -354,9 +354,9 @@ fn collect(error: &Value, into: &mut Vec<ErrorDetail>, depth: usize) {
     if depth == DEEPEST {
         return;
     }
-    let listed = member(error, "details").and_then(Value::as_array);
+    let details = member(error, "details").and_then(Value::as_array);
     let inner = member(error, "innererror").filter(|inner| inner.is_object());
-    for detail in listed.into_iter().flatten().chain(inner) {
+    for detail in details.into_iter().flatten().chain(inner) {
         if let Some(code) = text(detail, "code") {
             into.push(ErrorDetail {
                 code,
@@ -371,10 +371,10 @@ fn collect(error: &Value, into: &mut Vec<ErrorDetail>, depth: usize) {
 /// Looks up an object's field, ignoring case.
 fn member<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
     let members = value.as_object()?;
-    let found = members
+    let entry = members
         .iter()
         .find(|(known, _)| known.eq_ignore_ascii_case(name));
-    found.map(|(_, value)| value).filter(|v| !v.is_null())
+    entry.map(|(_, value)| value).filter(|v| !v.is_null())
 }
 
 fn text(value: &Value, name: &str) -> Option<String> {

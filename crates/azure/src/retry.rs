@@ -79,8 +79,8 @@ impl<'a> RetryState<'a> {
             return Err(problem);
         }
         let now = self.clock.monotonic();
-        let wanted = problem.retry_after();
-        let Some(pause) = self.tries.pause(now, wanted, &**self.jitter) else {
+        let requested_delay = problem.retry_after();
+        let Some(pause) = self.tries.pause(now, requested_delay, &**self.jitter) else {
             return Err(problem);
         };
         debug!(what, %problem, ?pause, "Retrying a call.");

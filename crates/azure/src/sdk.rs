@@ -37,8 +37,8 @@ struct RequestCapture(Mutex<Option<Request>>);
 #[async_trait]
 impl HttpClient for RequestCapture {
     async fn execute_request(&self, request: &Request) -> azure_core::Result<Response> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.get_or_insert_with(|| request.clone());
+        let mut captured_request = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        captured_request.get_or_insert_with(|| request.clone());
         let nothing = Box::pin(futures_util::stream::empty());
         Ok(Response::new(StatusCode::Ok, Headers::new(), nothing))
     }
@@ -100,24 +100,24 @@ pub(crate) fn capture_blob_request<Asked: Future>(
         .transport(TransportOptions::new(capture.clone()))
         .blob_client("c", "b");
     let _ = ask(client).now_or_never();
-    let kept = capture
+    let captured_request = capture
         .0
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
-    kept.ok_or_else(|| {
+    captured_request.ok_or_else(|| {
         let why = "the generated blob client made no request";
         AzureError::ours(ErrorClass::Permanent, ours::BAD_REQUEST, why)
     })
 }
 
 /// Redirects a request from the generated blob client to its real URL.
-pub(crate) fn to_http_request(url: Url, asked: &Request) -> Result<HttpRequest, AzureError> {
+pub(crate) fn to_http_request(url: Url, sdk_request: &Request) -> Result<HttpRequest, AzureError> {
     let bad = |why: &str| AzureError::ours(ErrorClass::Permanent, ours::BAD_REQUEST, why);
-    let method = Method::from_bytes(asked.method().as_ref().as_bytes());
+    let method = Method::from_bytes(sdk_request.method().as_ref().as_bytes());
     let method = method.map_err(|_| bad("the generated client's method is invalid"))?;
     let mut headers = HeaderMap::new();
-    for (name, value) in asked.headers().iter() {
+    for (name, value) in sdk_request.headers().iter() {
         let name = HeaderName::from_bytes(name.as_str().as_bytes());
         let value = HeaderValue::from_str(value.as_str());
         let (Ok(name), Ok(value)) = (name, value) else {
@@ -129,7 +129,7 @@ pub(crate) fn to_http_request(url: Url, asked: &Request) -> Result<HttpRequest, 
     headers.remove(CONTENT_LENGTH);
     let mut request = HttpRequest::new(method, url);
     request.headers = headers;
-    match asked.body() {
+    match sdk_request.body() {
         Body::Bytes(bytes) => request.body = bytes.clone(),
         Body::SeekableStream(_) => return Err(bad("a body that is a stream")),
     }
@@ -151,12 +151,13 @@ pub(crate) fn capture_call<Asked: Future>(
         .map_err(|error| refused(error.to_string()))?;
     // Neither the credential nor the transport waits for anything.
     let _ = ask(client).now_or_never();
-    let kept = capture
+    let captured_request = capture
         .0
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
-    let request = kept.ok_or_else(|| refused("the generated client made no request".to_owned()))?;
+    let request = captured_request
+        .ok_or_else(|| refused("the generated client made no request".to_owned()))?;
     let method = Method::from_bytes(request.method().as_ref().as_bytes())
         .map_err(|error| refused(error.to_string()))?;
     let mut call = ArmCall::new(method, request.path_and_query());

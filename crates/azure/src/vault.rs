@@ -102,12 +102,12 @@ impl VaultClient {
     /// The request was rejected or timed out.
     pub async fn list(&self) -> Result<Vec<ListedSecret>, AzureError> {
         let mut url = self.url_for(&format!("secrets?{VERSION}&maxresults=25"))?;
-        let mut listed = Vec::new();
+        let mut secrets = Vec::new();
         for _ in 0..PAGES_MAX {
             let page: SecretPage = self.get_json(url).await?;
             let enabled = page.value.into_iter();
             let enabled = enabled.filter(|item| item.attributes.enabled != Some(false));
-            listed.extend(enabled.filter_map(|item| {
+            secrets.extend(enabled.filter_map(|item| {
                 let tags = item.tags.into_iter().flatten();
                 Some(ListedSecret {
                     tags: tags
@@ -120,7 +120,7 @@ impl VaultClient {
                 })
             }));
             let Some(next) = page.next_link.filter(|next| !next.is_empty()) else {
-                return Ok(listed);
+                return Ok(secrets);
             };
             url = Url::parse(&next)
                 .map_err(|_| unreadable("the link to the next page is invalid"))?;

@@ -213,22 +213,22 @@ fn variables(overrides: &[(EnvKey, String)]) -> String {
 }
 
 /// Writes one variable's value into the table, creating intermediate tables as needed.
-fn apply_override(table: &mut Table, key: &EnvKey, given: &str) -> Result<(), ConfigError> {
+fn apply_override(table: &mut Table, key: &EnvKey, override_text: &str) -> Result<(), ConfigError> {
     let wrong = |message: String| ConfigError::Env {
         var: key.var,
         field: key.field,
-        text: given.to_owned(),
+        text: override_text.to_owned(),
         message,
     };
     let value = match key.kind {
-        EnvKind::Text => Value::String(given.to_owned()),
-        EnvKind::List if !given.trim_start().starts_with('[') => {
-            let items = given.split(',').map(str::trim);
+        EnvKind::Text => Value::String(override_text.to_owned()),
+        EnvKind::List if !override_text.trim_start().starts_with('[') => {
+            let items = override_text.split(',').map(str::trim);
             let items = items.filter(|item| !item.is_empty());
             Value::Array(items.map(|item| Value::String(item.to_owned())).collect())
         }
         EnvKind::Toml | EnvKind::List => {
-            let line = format!("v = {given}");
+            let line = format!("v = {override_text}");
             let mut parsed: Table = line
                 .parse()
                 .map_err(|err: toml::de::Error| wrong(err.message().trim().to_owned()))?;
@@ -283,10 +283,10 @@ fn located(err: &toml::de::Error, text: &str, name: &str) -> ConfigError {
 
 /// Explains a number or boolean in quotes, which TOML reads as a string.
 fn needlessly_quoted(err: &toml::de::Error, text: &str) -> Option<String> {
-    let written = text.get(err.span()?)?;
-    let value = written.trim_matches(['"', '\'']).trim();
+    let source_text = text.get(err.span()?)?;
+    let value = source_text.trim_matches(['"', '\'']).trim();
     let expected = err.message().strip_prefix("invalid type: string")?;
-    let meant = match expected.contains("expected a boolean") {
+    let suggestion = match expected.contains("expected a boolean") {
         true => parse_bool(value)?.to_string(),
         false => {
             let is_number = [
@@ -301,7 +301,7 @@ fn needlessly_quoted(err: &toml::de::Error, text: &str) -> Option<String> {
         }
     };
     Some(format!(
-        "{written} is a string: write {meant} without quotes"
+        "{source_text} is a string: write {suggestion} without quotes"
     ))
 }
 
@@ -314,14 +314,14 @@ fn unquoted(line: &str) -> Option<String> {
     if is_read || value.is_empty() || value.starts_with(['"', '\'', '[', '{']) {
         return None;
     }
-    let meant = match parse_bool(value) {
-        Some(meant) => meant.to_string(),
+    let suggestion = match parse_bool(value) {
+        Some(suggestion) => suggestion.to_string(),
         None => {
             let is_quote = |c: char| matches!(c, '\u{2018}'..='\u{201f}' | '"' | '\'');
             format!("{:?}", value.trim_matches(is_quote))
         }
     };
-    Some(format!("`{value}` is not a TOML value: write {meant}"))
+    Some(format!("`{value}` is not a TOML value: write {suggestion}"))
 }
 
 #[cfg(test)]

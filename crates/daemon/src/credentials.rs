@@ -64,9 +64,9 @@ impl GitCredentials {
             let text = format!("{}\n", value.trim().replace('\r', ""));
             let key = memory_file(text.as_bytes())?;
             rustix::fs::fchmod(&key, rustix::fs::Mode::RUSR)?;
-            let known = format!("* {}\n", host_keys.join("\n* "));
-            let known = (!host_keys.is_empty()).then(|| memory_file(known.as_bytes()));
-            let host_keys = known.transpose()?;
+            let known_hosts = format!("* {}\n", host_keys.join("\n* "));
+            let known_hosts = (!host_keys.is_empty()).then(|| memory_file(known_hosts.as_bytes()));
+            let host_keys = known_hosts.transpose()?;
             return Ok(GitCredentials::Key { key, host_keys });
         }
         let value = value.trim();
@@ -180,18 +180,18 @@ fn write_helper(path: &Path) -> io::Result<()> {
     // Write under a unique name and rename into place, because another git may be running the old
     // script or writing it concurrently.
     let fresh = path.with_extension(format!("{:016x}", random::number()));
-    let written = std::fs::OpenOptions::new()
+    let write_result = std::fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o700)
         .open(&fresh)
         .and_then(|mut file| file.write_all(SCRIPT.as_bytes()))
         .and_then(|()| std::fs::rename(&fresh, path));
-    if written.is_err() {
+    if write_result.is_err() {
         // The first error is the one that matters.
         let _ = std::fs::remove_file(&fresh);
     }
-    written
+    write_result
 }
 
 #[cfg(test)]

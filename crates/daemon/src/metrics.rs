@@ -228,17 +228,17 @@ impl MetricFamily {
             labels.len(),
             "{name} has the labels {labels:?}"
         );
-        let mut seen = lock(&self.seen);
+        let mut seen_hashes = lock(&self.seen);
         let hash = labels_hash(values);
-        if seen.contains(&hash) {
+        if seen_hashes.contains(&hash) {
             return values.to_vec();
         }
         let limit = match labels.contains(&"team") {
             true => MAX_TEAM_SERIES,
             false => MAX_SERIES,
         };
-        if seen.len() < limit {
-            seen.insert(hash);
+        if seen_hashes.len() < limit {
+            seen_hashes.insert(hash);
             return values.to_vec();
         }
         if let Some(overflow) = &self.overflow {

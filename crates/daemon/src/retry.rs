@@ -113,17 +113,17 @@ impl RetryBackoff {
         self.bound = self.policy.first;
     }
 
-    /// The delay before the next attempt; none if it would reach the deadline. `wanted` is the
+    /// The delay before the next attempt; none if it would reach the deadline. `requested_delay` is the
     /// delay that the server requested.
     pub fn pause(
         &mut self,
         now: Duration,
-        wanted: Option<Duration>,
+        requested_delay: Option<Duration>,
         jitter: &dyn JitterSource,
     ) -> Option<Duration> {
         let drawn = jitter.up_to(self.bound);
         self.bound = (self.bound * 2).min(self.policy.most);
-        let pause = wanted.unwrap_or_default().saturating_add(drawn);
+        let pause = requested_delay.unwrap_or_default().saturating_add(drawn);
         (pause < self.left(now)).then_some(pause)
     }
 }

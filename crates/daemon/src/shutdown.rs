@@ -32,7 +32,7 @@ impl ShutdownSignals {
 /// # Errors
 /// When the process may not install signal handlers, or no runtime is running.
 pub fn on_signals(tasks: &TaskRegistry) -> io::Result<()> {
-    let mut asked = ShutdownSignals {
+    let mut signals = ShutdownSignals {
         interrupt: signal(SignalKind::interrupt())?,
         terminate: signal(SignalKind::terminate())?,
     };
@@ -40,13 +40,13 @@ pub fn on_signals(tasks: &TaskRegistry) -> io::Result<()> {
     // Spawned outside the registry, because it must outlive the shutdown to receive the second
     // signal.
     task::start(async move {
-        let name = asked.next().await;
+        let name = signals.next().await;
         info!(
             signal = name,
             "Shutdown requested; draining. A second signal exits immediately."
         );
         cancel.cancel();
-        let name = asked.next().await;
+        let name = signals.next().await;
         warn!(signal = name, "Second signal; exiting without draining.");
         std::process::exit(ProcessExit::Interrupted.code());
     });

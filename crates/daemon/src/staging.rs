@@ -125,12 +125,12 @@ pub fn hide(path: &Utf8Path) -> io::Result<Utf8PathBuf> {
 /// # Errors
 /// It could not be removed completely.
 pub fn remove(path: &Utf8Path) -> io::Result<()> {
-    let gone = match path.symlink_metadata() {
+    let result = match path.symlink_metadata() {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(err) => Err(err),
     };
-    match gone {
+    match result {
         Err(err) if err.kind() != io::ErrorKind::NotFound => Err(err),
         _ => Ok(()),
     }

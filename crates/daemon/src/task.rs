@@ -288,18 +288,18 @@ impl TaskRegistry {
         let stop = CancellationToken::new();
         let (tell, outcome) = oneshot::channel();
         let shutdown = self.inner.cancel.clone();
-        let told = stop.clone();
+        let stop_token = stop.clone();
         let work = async move {
-            let ended = tokio::select! {
+            let task_result = tokio::select! {
                 // Biased: a task that has just finished is done, not cancelled.
                 biased;
-                ended = catch_panic(future) => ended,
-                () = told.cancelled() => return entry.end(TaskExit::Cancelled, tell),
+                task_result = catch_panic(future) => task_result,
+                () = stop_token.cancelled() => return entry.end(TaskExit::Cancelled, tell),
                 () = shutdown.cancelled(), if kind.on_cancel == OnCancel::Drop => {
                     return entry.end(TaskExit::Cancelled, tell);
                 }
             };
-            let outcome = match ended {
+            let outcome = match task_result {
                 Ok(None) => TaskExit::Done,
                 Ok(Some(reason)) => TaskExit::Failed(reason),
                 Err(message) => TaskExit::Panicked(message),
@@ -388,10 +388,10 @@ impl TaskRegistry {
         });
         on_blocking_pool(move || {
             let _in = span.entered();
-            let ended = std::panic::catch_unwind(AssertUnwindSafe(work));
+            let task_result = std::panic::catch_unwind(AssertUnwindSafe(work));
             let panicked =
                 |payload: Box<dyn std::any::Any + Send>| TaskExit::Panicked(message_of(&*payload));
-            entry.end(ended.map_or_else(panicked, |()| TaskExit::Done), tell);
+            entry.end(task_result.map_or_else(panicked, |()| TaskExit::Done), tell);
         });
         outcome
     }

@@ -97,19 +97,19 @@ pub async fn lists(
     let (request, context, folder) = (request.clone(), context.clone(), folder.to_owned());
     blocking(context, move |context| {
         let work = BootstrapJob::new(&request, context)?;
-        let made = |source| BaseError::Root {
+        let root_error = |source| BaseError::Root {
             path: folder.clone(),
             source,
         };
         let attempt = |max_age| {
             let _ = std::fs::remove_dir_all(&folder);
-            std::fs::create_dir(&folder).map_err(made)?;
-            let tree = RootTree::open(&folder, context.host_base).map_err(made)?;
+            std::fs::create_dir(&folder).map_err(root_error)?;
+            let tree = RootTree::open(&folder, context.host_base).map_err(root_error)?;
             let root = EntryAttributes::root(0o755, 0);
-            tree.set_folder_attributes(b"", root).map_err(made)?;
+            tree.set_folder_attributes(b"", root).map_err(root_error)?;
             for made_before in ["partial", "log"] {
                 let path = format!("{ARCHIVES}/{made_before}");
-                tree.make_folders(path.as_bytes()).map_err(made)?;
+                tree.make_folders(path.as_bytes()).map_err(root_error)?;
             }
             let archives = work.open(max_age)?;
             let sources = &request.sources;
@@ -188,12 +188,12 @@ fn place(
 ) -> Result<(), BaseError> {
     let mut missing = None;
     for mirror in mirrors {
-        let wanted = IndexedFile {
+        let indexed_file = IndexedFile {
             url: format!("{mirror}/{}", file.path),
             digits: file.sha256.clone(),
             size: file.size,
         };
-        let fetched = match work.fetcher.fetch_one(&wanted) {
+        let fetched = match work.fetcher.fetch_one(&indexed_file) {
             Ok(fetched) => fetched,
             Err(error) if error.is_not_found() => {
                 missing = Some(error);
@@ -202,16 +202,16 @@ fn place(
             Err(error) => return Err(error.into()),
         };
         let target = folder.join(ARCHIVES).join(&file.name);
-        let made = |source| BaseError::Root {
+        let root_error = |source| BaseError::Root {
             path: target.clone(),
             source,
         };
-        std::fs::copy(&fetched, &target).map_err(made)?;
-        let tree = RootTree::open(folder, work.context.host_base).map_err(made)?;
+        std::fs::copy(&fetched, &target).map_err(root_error)?;
+        let tree = RootTree::open(folder, work.context.host_base).map_err(root_error)?;
         let path = format!("{ARCHIVES}/{}", file.name);
         let attributes = EntryAttributes::root(0o644, 0);
         tree.set_folder_attributes(path.as_bytes(), attributes)
-            .map_err(made)?;
+            .map_err(root_error)?;
         return Ok(());
     }
     Err(missing.map_or(BaseError::Cancelled, BaseError::from))

@@ -79,12 +79,12 @@ impl AptLogins {
             .lines()
             .filter(|line| !line.trim_start().starts_with('#'));
         let mut words = lines.flat_map(str::split_whitespace);
-        let mut found: Vec<AptLogin> = Vec::new();
+        let mut logins: Vec<AptLogin> = Vec::new();
         while let Some(word) = words.next() {
             if word == "machine" {
-                found.push(AptLogin::default());
+                logins.push(AptLogin::default());
             }
-            let field = match (word, found.last_mut()) {
+            let field = match (word, logins.last_mut()) {
                 ("machine", Some(login)) => &mut login.machine,
                 ("login", Some(login)) => &mut login.user,
                 ("password", Some(login)) => &mut login.password,
@@ -92,7 +92,7 @@ impl AptLogins {
             };
             words.next().unwrap_or_default().clone_into(field);
         }
-        self.0.extend(found);
+        self.0.extend(logins);
     }
 
     /// The `Authorization` header for a URL that has no login of its own.

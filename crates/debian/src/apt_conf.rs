@@ -85,7 +85,7 @@ pub fn proxies(apt_root: &Utf8Path) -> AptProxies {
 
 /// Reads `key "value";` pairs, with the enclosing scopes joined by `::`.
 fn settings(text: &str) -> Vec<(String, String)> {
-    let mut found = Vec::new();
+    let mut settings = Vec::new();
     let mut scopes: Vec<String> = Vec::new();
     let mut words: Vec<String> = Vec::new();
     let text = without_comments(text);
@@ -95,7 +95,7 @@ fn settings(text: &str) -> Vec<(String, String)> {
         let Some(first) = trimmed.chars().next() else {
             break;
         };
-        let taken = match first {
+        let token_length = match first {
             '"' => {
                 let inner = trimmed[1..].split('"').next().unwrap_or_default();
                 words.push(inner.to_owned());
@@ -114,7 +114,7 @@ fn settings(text: &str) -> Vec<(String, String)> {
                 if let [key, value] = words.as_slice() {
                     let mut path = scopes.clone();
                     path.push(key.clone());
-                    found.push((path.join("::"), value.clone()));
+                    settings.push((path.join("::"), value.clone()));
                 }
                 words.clear();
                 1
@@ -127,9 +127,9 @@ fn settings(text: &str) -> Vec<(String, String)> {
                 end
             }
         };
-        rest = &trimmed[taken..];
+        rest = &trimmed[token_length..];
     }
-    found
+    settings
 }
 
 /// Cuts `//` and `#` comments at the start of a line and `/* … */` anywhere.

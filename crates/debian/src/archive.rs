@@ -118,9 +118,10 @@ impl VerifiedArchives {
                 })
                 .collect()
         });
-        let asked = sources.iter().cloned().zip(results);
-        let asked = asked.map(|(source, release)| ProbedSource { source, release });
-        let selection = origin::choose(distribution, architecture, asked.collect())?;
+        let probed_sources = sources.iter().cloned().zip(results);
+        let probed_sources =
+            probed_sources.map(|(source, release)| ProbedSource { source, release });
+        let selection = origin::choose(distribution, architecture, probed_sources.collect())?;
         Self::from_selection(selection, architecture, folder)
     }
 
@@ -184,17 +185,17 @@ impl VerifiedArchives {
     /// Whether the indices contain a base system, not only add-on packages. The result is cached
     /// for each set of indices.
     pub fn has_system(&self, fetcher: &CachingFetcher) -> Result<bool, AptArchiveError> {
-        let known = self.folder.join("systems").join(&self.digest[..32]);
-        if let Ok(known) = std::fs::read(&known) {
-            return Ok(known == b"yes");
+        let cached_answer = self.folder.join("systems").join(&self.digest[..32]);
+        if let Ok(cached_answer) = std::fs::read(&cached_answer) {
+            return Ok(cached_answer == b"yes");
         }
         let essential = memchr::memmem::Finder::new("\nEssential: yes");
         let texts = self.texts(fetcher)?;
-        let found = texts
+        let has_essential = texts
             .iter()
             .any(|text| essential.find(text.as_bytes()).is_some());
-        store(&known, if found { b"yes" } else { b"no" })?;
-        Ok(found)
+        store(&cached_answer, if has_essential { b"yes" } else { b"no" })?;
+        Ok(has_essential)
     }
 
     /// Package names similar to `name`.
@@ -244,11 +245,13 @@ impl VerifiedArchives {
     ) -> Result<Vec<String>, AptArchiveError> {
         let texts = self.texts(fetcher)?;
         let packages = self.packages(&texts, architecture)?;
-        let found = packages.reachable(names.iter().map(String::as_str));
+        let reachable_packages = packages.reachable(names.iter().map(String::as_str));
         let within =
             |text: &str, part: &str| text.as_bytes().as_ptr_range().contains(&part.as_ptr());
         let extract = |text: &String| {
-            let inside = found.iter().filter(|package| within(text, package.text));
+            let inside = reachable_packages
+                .iter()
+                .filter(|package| within(text, package.text));
             inside.flat_map(|package| [package.text, "\n\n"]).collect()
         };
         Ok(texts.iter().map(extract).collect())
@@ -362,10 +365,10 @@ impl VerifiedArchives {
     ) -> Result<String, AptArchiveError> {
         let path = self.index_path(index);
         if let Ok(file) = std::fs::File::open(&path) {
-            let found = zstd::stream::read::Decoder::new(file)
+            let cached_text = zstd::stream::read::Decoder::new(file)
                 .ok()
                 .and_then(|decoder| read(decoder, index, KeepOptions::Nothing).ok());
-            match found {
+            match cached_text {
                 Some((text, _)) => return Ok(text),
                 None => tracing::warn!(%path, "A stored index is damaged; will fetch it again."),
             }
@@ -405,12 +408,12 @@ fn fetch_index(
 ) -> Result<(Utf8PathBuf, String), AptArchiveError> {
     let mut last = None;
     for url in release.addresses(index) {
-        let wanted = IndexedFile {
+        let indexed_file = IndexedFile {
             url: url.clone(),
             digits: index.stored.sha256.clone(),
             size: index.stored.size,
         };
-        match fetcher.fetch_one(&wanted) {
+        match fetcher.fetch_one(&indexed_file) {
             Ok(file) => return Ok((file, url)),
             Err(error) if error.is_not_found() => last = Some(error),
             Err(error) => return Err(error.into()),
@@ -508,15 +511,15 @@ fn store(path: &Utf8Path, bytes: &[u8]) -> Result<(), AptArchiveError> {
     let mut file = tempfile::NamedTempFile::new_in(folder).map_err(fail)?;
     file.write_all(bytes).map_err(fail)?;
     file.persist(path).map_err(|error| fail(error.error))?;
-    let mut known: Vec<_> = folder
+    let mut entries: Vec<_> = folder
         .read_dir_utf8()
         .map_err(fail)?
         .flatten()
         .filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.into_path())))
         .collect();
-    known.sort();
-    let surplus = known.len().saturating_sub(KEPT_MAX);
-    for (_, path) in known.into_iter().take(surplus) {
+    entries.sort();
+    let surplus = entries.len().saturating_sub(KEPT_MAX);
+    for (_, path) in entries.into_iter().take(surplus) {
         let _ = std::fs::remove_file(path);
     }
     Ok(())

@@ -197,27 +197,27 @@ impl CachingFetcher {
         &self,
         url: &str,
         limit: u64,
-        known: Option<&CacheValidators>,
+        validators: Option<&CacheValidators>,
     ) -> Result<ConditionalResponse, FetchError> {
         self.access
-            .on_any_mirror(url, |url| self.fetch_small_from(url, limit, known))
+            .on_any_mirror(url, |url| self.fetch_small_from(url, limit, validators))
     }
 
     fn fetch_small_from(
         &self,
         url: &str,
         limit: u64,
-        known: Option<&CacheValidators>,
+        validators: Option<&CacheValidators>,
     ) -> Result<ConditionalResponse, FetchError> {
         self.with_retries(url, || {
-            let etag = known.and_then(|known| known.etag.as_deref());
-            let date = known.and_then(|known| known.last_modified.as_deref());
+            let etag = validators.and_then(|validators| validators.etag.as_deref());
+            let date = validators.and_then(|validators| validators.last_modified.as_deref());
             let conditions = [
                 (header::IF_NONE_MATCH, etag),
                 (header::IF_MODIFIED_SINCE, date),
             ];
             let response = self.get(url, &conditions)?;
-            if response.status() == StatusCode::NOT_MODIFIED && known.is_some() {
+            if response.status() == StatusCode::NOT_MODIFIED && validators.is_some() {
                 return Ok(ConditionalResponse::NotModified);
             }
             let response = require_success(url, response)?;
@@ -247,24 +247,24 @@ impl CachingFetcher {
         })
     }
 
-    /// Fetches every file that is not cached yet and returns the paths in the order of `wanted`.
+    /// Fetches every file that is not cached yet and returns the paths in the order of `indexed_files`.
     /// The first error cancels the other downloads.
     pub fn fetch_all(
         &self,
-        wanted: &[IndexedFile],
+        indexed_files: &[IndexedFile],
         on_bytes: OnBytes<'_>,
     ) -> Result<Vec<Utf8PathBuf>, FetchError> {
-        let total: u64 = wanted.iter().map(|file| file.size).sum();
+        let total: u64 = indexed_files.iter().map(|file| file.size).sum();
         let arrived = AtomicU64::new(0);
         let next = AtomicUsize::new(0);
         let failure: Mutex<Option<FetchError>> = Mutex::new(None);
-        let threads = self.options.connections.min(wanted.len()).max(1);
+        let threads = self.options.connections.min(indexed_files.len()).max(1);
         std::thread::scope(|scope| {
             for _ in 0..threads {
                 scope.spawn(|| {
                     loop {
                         let position = next.fetch_add(1, Ordering::Relaxed);
-                        let Some(file) = wanted.get(position) else {
+                        let Some(file) = indexed_files.get(position) else {
                             break;
                         };
                         let result = self.fetch_file(file, &|bytes| {
@@ -274,7 +274,7 @@ impl CachingFetcher {
                         if let Err(error) = result {
                             let mut failure = failure.lock().unwrap_or_else(|e| e.into_inner());
                             failure.get_or_insert(error);
-                            next.store(wanted.len(), Ordering::Relaxed);
+                            next.store(indexed_files.len(), Ordering::Relaxed);
                         }
                     }
                 });
@@ -283,16 +283,16 @@ impl CachingFetcher {
         if let Some(error) = failure.into_inner().unwrap_or_else(|e| e.into_inner()) {
             return Err(error);
         }
-        self.shrink(wanted)?;
-        Ok(wanted
+        self.shrink(indexed_files)?;
+        Ok(indexed_files
             .iter()
             .map(|file| self.path_of(&file.digits))
             .collect())
     }
 
     /// Fetches one file into the store, or finds it there.
-    pub fn fetch_one(&self, wanted: &IndexedFile) -> Result<Utf8PathBuf, FetchError> {
-        self.fetch_file(wanted, &|_| {})
+    pub fn fetch_one(&self, indexed_file: &IndexedFile) -> Result<Utf8PathBuf, FetchError> {
+        self.fetch_file(indexed_file, &|_| {})
     }
 
     /// Fetches one file of unknown length into the store, or finds it there. `digits` is its
@@ -303,13 +303,13 @@ impl CachingFetcher {
         digits: &str,
         limit: u64,
     ) -> Result<Utf8PathBuf, FetchError> {
-        let wanted = IndexedFile {
+        let indexed_file = IndexedFile {
             url: url.to_owned(),
             digits: digits.to_owned(),
             size: 0,
         };
         let path = self.path_of(digits);
-        if self.stored(&path, &wanted)? {
+        if self.stored(&path, &indexed_file)? {
             return Ok(path);
         }
         let parent = path.parent().unwrap_or(&self.folder);
@@ -323,7 +323,7 @@ impl CachingFetcher {
         // The lock marks the file as in use.
         flock(partial.as_file(), FlockOperation::LockExclusive)
             .map_err(|error| store(error.into()))?;
-        let found = self.with_retries(url, || {
+        let actual_digest = self.with_retries(url, || {
             let mut file = partial.reopen().map_err(store)?;
             file.set_len(0).map_err(store)?;
             let mut body = require_success(url, self.get(url, &[])?)?;
@@ -347,41 +347,41 @@ impl CachingFetcher {
                 hasher.update(&buffer[..read]);
             }
         })?;
-        if found != digits {
+        if actual_digest != digits {
             return Err(FetchError::OtherContent {
                 url: url.to_owned(),
-                said: format!("is {found}, but the pipeline specifies {digits}"),
+                said: format!("is {actual_digest}, but the pipeline specifies {digits}"),
             });
         }
         partial.persist(&path).map_err(|error| store(error.error))?;
-        self.shrink(&[wanted])?;
+        self.shrink(&[indexed_file])?;
         Ok(path)
     }
 
     fn fetch_file(
         &self,
-        wanted: &IndexedFile,
+        indexed_file: &IndexedFile,
         on_bytes: &(dyn Fn(u64) + Sync),
     ) -> Result<Utf8PathBuf, FetchError> {
         let mut counted = 0;
-        self.access.on_any_mirror(&wanted.url, |url| {
-            let wanted = IndexedFile {
+        self.access.on_any_mirror(&indexed_file.url, |url| {
+            let indexed_file = IndexedFile {
                 url: url.to_owned(),
-                ..wanted.clone()
+                ..indexed_file.clone()
             };
-            self.fetch_file_from(&wanted, &mut counted, on_bytes)
+            self.fetch_file_from(&indexed_file, &mut counted, on_bytes)
         })
     }
 
     fn fetch_file_from(
         &self,
-        wanted: &IndexedFile,
+        indexed_file: &IndexedFile,
         counted: &mut u64,
         on_bytes: &(dyn Fn(u64) + Sync),
     ) -> Result<Utf8PathBuf, FetchError> {
-        let path = self.path_of(&wanted.digits);
-        if self.stored(&path, wanted)? {
-            on_bytes(wanted.size);
+        let path = self.path_of(&indexed_file.digits);
+        if self.stored(&path, indexed_file)? {
+            on_bytes(indexed_file.size);
             return Ok(path);
         }
         let parent = path.parent().unwrap_or(&self.folder);
@@ -392,17 +392,17 @@ impl CachingFetcher {
         std::fs::create_dir_all(parent).map_err(store)?;
         let partial = Utf8PathBuf::from(format!("{path}.partial"));
         // Two bakes may need the same file. The second waits here and then finds it cached.
-        let mut file = self.lock(&partial, &wanted.url)?;
-        if self.stored(&path, wanted)? {
-            on_bytes(wanted.size);
+        let mut file = self.lock(&partial, &indexed_file.url)?;
+        if self.stored(&path, indexed_file)? {
+            on_bytes(indexed_file.size);
             return Ok(path);
         }
         let mut mismatches = 0;
         loop {
-            let digest = self.with_retries(&wanted.url, || {
-                self.receive(wanted, &mut file, &partial, counted, on_bytes)
+            let digest = self.with_retries(&indexed_file.url, || {
+                self.receive(indexed_file, &mut file, &partial, counted, on_bytes)
             })?;
-            if digest == wanted.digits {
+            if digest == indexed_file.digits {
                 break;
             }
             file.set_len(0).map_err(store)?;
@@ -412,8 +412,8 @@ impl CachingFetcher {
             if mismatches == MISMATCHES_MAX {
                 let _ = std::fs::remove_file(&partial);
                 return Err(FetchError::Mismatch {
-                    url: wanted.url.clone(),
-                    expected: wanted.digits.clone(),
+                    url: indexed_file.url.clone(),
+                    expected: indexed_file.digits.clone(),
                     found: digest,
                 });
             }
@@ -457,7 +457,7 @@ impl CachingFetcher {
     /// Downloads the rest of the partial file and returns the digest of the complete file.
     fn receive(
         &self,
-        wanted: &IndexedFile,
+        indexed_file: &IndexedFile,
         file: &mut File,
         partial: &Utf8Path,
         counted: &mut u64,
@@ -468,33 +468,33 @@ impl CachingFetcher {
             source,
         };
         let mut have = file.metadata().map_err(store)?.len();
-        if have > wanted.size {
+        if have > indexed_file.size {
             file.set_len(0).map_err(store)?;
             have = 0;
         }
         let mut hasher = Sha256::new();
         file.seek(SeekFrom::Start(0)).map_err(store)?;
-        let kept = read_all(&mut Read::by_ref(file).take(have), |bytes| {
+        let read_result = read_all(&mut Read::by_ref(file).take(have), |bytes| {
             hasher.update(bytes);
         });
-        kept.map_err(store)?;
+        read_result.map_err(store)?;
         // Bytes are counted once, however often they are fetched.
         let mut count = |have: u64| {
             on_bytes(have.saturating_sub(*counted));
             *counted = (*counted).max(have);
         };
         count(have);
-        if have < wanted.size {
+        if have < indexed_file.size {
             let range = (have > 0).then(|| format!("bytes={have}-"));
-            let response = self.get(&wanted.url, &[(header::RANGE, range.as_deref())])?;
+            let response = self.get(&indexed_file.url, &[(header::RANGE, range.as_deref())])?;
             if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
                 file.set_len(0).map_err(store)?;
                 return Err(unreachable(
-                    &wanted.url,
+                    &indexed_file.url,
                     &"the server refused to resume the download",
                 ));
             }
-            let mut body = require_success(&wanted.url, response)?;
+            let mut body = require_success(&indexed_file.url, response)?;
             if body.status() != StatusCode::PARTIAL_CONTENT && have > 0 {
                 file.set_len(0).map_err(store)?;
                 file.seek(SeekFrom::Start(0)).map_err(store)?;
@@ -505,25 +505,25 @@ impl CachingFetcher {
             loop {
                 let read = body
                     .read(&mut buffer)
-                    .map_err(|error| unreachable(&wanted.url, &error))?;
+                    .map_err(|error| unreachable(&indexed_file.url, &error))?;
                 if read == 0 {
                     break;
                 }
                 have += read as u64;
-                if have > wanted.size {
+                if have > indexed_file.size {
                     file.set_len(0).map_err(store)?;
                     return Err(FetchError::TooLong {
-                        url: wanted.url.clone(),
-                        limit: wanted.size,
+                        url: indexed_file.url.clone(),
+                        limit: indexed_file.size,
                     });
                 }
                 file.write_all(&buffer[..read]).map_err(store)?;
                 hasher.update(&buffer[..read]);
                 count(have);
             }
-            if have < wanted.size {
-                let reason = format!("it ended after {have} of {} bytes", wanted.size);
-                return Err(unreachable(&wanted.url, &reason));
+            if have < indexed_file.size {
+                let reason = format!("it ended after {have} of {} bytes", indexed_file.size);
+                return Err(unreachable(&indexed_file.url, &reason));
             }
         }
         Ok(hex(&hasher.finalize()))
@@ -577,7 +577,7 @@ impl CachingFetcher {
     }
 
     /// Whether the store has a complete, intact copy of this file.
-    fn stored(&self, path: &Utf8Path, wanted: &IndexedFile) -> Result<bool, FetchError> {
+    fn stored(&self, path: &Utf8Path, indexed_file: &IndexedFile) -> Result<bool, FetchError> {
         let store = |source| FetchError::Store {
             path: path.to_owned(),
             source,
@@ -587,10 +587,10 @@ impl CachingFetcher {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
             Err(source) => return Err(store(source)),
         };
-        let mut hasher = ChecksumHasher::for_checksum(&wanted.digits);
+        let mut hasher = ChecksumHasher::for_checksum(&indexed_file.digits);
         let hashed = read_all(&mut file, |bytes| hasher.update(bytes));
         hashed.map_err(store)?;
-        if hasher.digits() != wanted.digits {
+        if hasher.digits() != indexed_file.digits {
             tracing::warn!(%path, "A stored file is damaged; will fetch it again.");
             std::fs::remove_file(path).map_err(store)?;
             return Ok(false);

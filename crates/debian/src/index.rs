@@ -110,24 +110,24 @@ impl<'a> PackageIndex<'a> {
         newest
     }
 
-    /// Candidates that provide a virtual name in a version that satisfies `wanted`, by package
+    /// Candidates that provide a virtual name in a version that satisfies `dependency`, by package
     /// priority and then by name, so that the choice does not depend on the index's order.
-    pub fn providers(&self, wanted: &PackageDependency<'_>) -> Vec<&IndexedPackage<'a>> {
-        let Some(positions) = self.providers.get(wanted.name) else {
+    pub fn providers(&self, dependency: &PackageDependency<'_>) -> Vec<&IndexedPackage<'a>> {
+        let Some(positions) = self.providers.get(dependency.name) else {
             return Vec::new();
         };
-        let mut found: Vec<&IndexedPackage<'a>> = positions
+        let mut providers: Vec<&IndexedPackage<'a>> = positions
             .iter()
             .map(|position| &self.packages[*position])
-            .filter(|package| package.provides(wanted))
+            .filter(|package| package.provides(dependency))
             .filter(|package| {
                 self.candidate(package.name)
                     .is_some_and(|best| best.version == package.version)
             })
             .collect();
-        found.sort_by_key(|package| (priority_rank(package.priority), package.name));
-        found.dedup_by_key(|package| package.name);
-        found
+        providers.sort_by_key(|package| (priority_rank(package.priority), package.name));
+        providers.dedup_by_key(|package| package.name);
+        providers
     }
 
     /// The packages relevant to installing or updating `names`, in index order: all versions of
@@ -140,14 +140,14 @@ impl<'a> PackageIndex<'a> {
     where
         'a: 's,
     {
-        let mut wanted: Vec<&'s str> = names.into_iter().collect();
-        let mut seen: HashSet<&'s str> = wanted.iter().copied().collect();
-        let mut found = vec![false; self.packages.len()];
-        while let Some(name) = wanted.pop() {
-            let named = self.by_name.get(name).into_iter().flatten();
+        let mut pending_names: Vec<&'s str> = names.into_iter().collect();
+        let mut visited: HashSet<&'s str> = pending_names.iter().copied().collect();
+        let mut is_reachable = vec![false; self.packages.len()];
+        while let Some(name) = pending_names.pop() {
+            let positions = self.by_name.get(name).into_iter().flatten();
             let providing = self.providers.get(name).into_iter().flatten();
-            for position in named.chain(providing).copied() {
-                if std::mem::replace(&mut found[position], true) {
+            for position in positions.chain(providing).copied() {
+                if std::mem::replace(&mut is_reachable[position], true) {
                     continue;
                 }
                 let package = &self.packages[position];
@@ -155,31 +155,31 @@ impl<'a> PackageIndex<'a> {
                 let needs = fields.into_iter().flat_map(relations).flatten();
                 // Include the other versions of a provider.
                 let names = needs.map(|need| need.name).chain([package.name]);
-                wanted.extend(names.filter(|name| seen.insert(*name)));
+                pending_names.extend(names.filter(|name| visited.insert(*name)));
             }
         }
-        let all = self.packages.iter().zip(found);
-        all.filter_map(|(package, found)| found.then_some(package))
+        let all = self.packages.iter().zip(is_reachable);
+        all.filter_map(|(package, is_reachable)| is_reachable.then_some(package))
             .collect()
     }
 
     /// Names that look like `name`, for an error message.
     pub fn similar(&self, name: &str) -> Vec<&'a str> {
-        let mut known: Vec<&'a str> = self.by_name.keys().copied().collect();
-        known.sort_by_key(|known| (known.len().abs_diff(name.len()), *known));
+        let mut candidate: Vec<&'a str> = self.by_name.keys().copied().collect();
+        candidate.sort_by_key(|candidate| (candidate.len().abs_diff(name.len()), *candidate));
         // `libgson-java` matches `libgoogle-gson-java`, and `mysql-server` matches several
         // packages. A single word would match too many names.
-        let wanted = words(name);
-        let has_all = |known: &&&str| {
-            let words = words(known);
-            wanted.len() > 1 && wanted.iter().all(|word| words.contains(word))
+        let name_words = words(name);
+        let has_all = |candidate: &&&str| {
+            let words = words(candidate);
+            name_words.len() > 1 && name_words.iter().all(|word| words.contains(word))
         };
-        let longer = known.iter().filter(has_all).take(SIMILAR_NAMES - 1);
-        let slip = nearest(name, known.iter().copied());
-        let begin_alike = |known: &&&str| {
-            known.len() > 2 && (known.starts_with(name) || name.starts_with(**known))
+        let longer = candidate.iter().filter(has_all).take(SIMILAR_NAMES - 1);
+        let slip = nearest(name, candidate.iter().copied());
+        let begin_alike = |candidate: &&&str| {
+            candidate.len() > 2 && (candidate.starts_with(name) || name.starts_with(**candidate))
         };
-        let alike = known.iter().filter(begin_alike);
+        let alike = candidate.iter().filter(begin_alike);
         let mut names: Vec<&'a str> = Vec::new();
         for found in longer.chain(&slip).chain(alike) {
             if names.len() < SIMILAR_NAMES && !names.contains(found) {
@@ -273,16 +273,16 @@ impl<'a> IndexedPackage<'a> {
     }
 
     /// Whether this package satisfies a dependency by its own name.
-    pub fn satisfies_by_name(&self, wanted: &PackageDependency<'_>) -> bool {
-        self.name == wanted.name && wanted.admits(self.version)
+    pub fn satisfies_by_name(&self, dependency: &PackageDependency<'_>) -> bool {
+        self.name == dependency.name && dependency.admits(self.version)
     }
 
     /// Whether this package provides the wanted name. Only a versioned `Provides` entry satisfies a
     /// versioned dependency.
-    pub fn provides(&self, wanted: &PackageDependency<'_>) -> bool {
+    pub fn provides(&self, dependency: &PackageDependency<'_>) -> bool {
         relations(self.provides).flatten().any(|provided| {
-            provided.name == wanted.name
-                && match (wanted.constraint, provided.constraint) {
+            provided.name == dependency.name
+                && match (dependency.constraint, provided.constraint) {
                     (None, _) => true,
                     (Some(_), None) => false,
                     (Some((relation, version)), Some((_, offered))) => {
@@ -293,8 +293,8 @@ impl<'a> IndexedPackage<'a> {
     }
 
     /// Whether this package satisfies a dependency by name or through `Provides`.
-    pub fn satisfies(&self, wanted: &PackageDependency<'_>) -> bool {
-        self.satisfies_by_name(wanted) || self.provides(wanted)
+    pub fn satisfies(&self, dependency: &PackageDependency<'_>) -> bool {
+        self.satisfies_by_name(dependency) || self.provides(dependency)
     }
 }
 

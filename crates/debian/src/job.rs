@@ -92,8 +92,8 @@ impl<'a> BootstrapJob<'a> {
 
     fn open_without_notes(&self, max_age: Duration) -> Result<VerifiedArchives, AptArchiveError> {
         let beneath = |source: &&SuiteSource| source.standing == SourceOrigin::Beneath;
-        let named = self.sources.iter().filter(|source| !beneath(source));
-        let archives = self.open_sources(&named.cloned().collect::<Vec<_>>(), max_age)?;
+        let own_sources = self.sources.iter().filter(|source| !beneath(source));
+        let archives = self.open_sources(&own_sources.cloned().collect::<Vec<_>>(), max_age)?;
         // An operator may configure an archive that only has add-on packages.
         let is_whole = !self.sources.iter().any(|source| beneath(&source))
             || archives.has_system(&self.fetcher)?;
@@ -251,7 +251,7 @@ impl<'a> BootstrapJob<'a> {
             .map(|release| release.date)
             .max()
             .unwrap_or(0);
-        let made = |source| BaseError::Root {
+        let root_error = |source| BaseError::Root {
             path: root.to_owned(),
             source,
         };
@@ -261,7 +261,7 @@ impl<'a> BootstrapJob<'a> {
             self.distribution.merged,
             modified,
         )
-        .map_err(made)?;
+        .map_err(root_error)?;
         let packages = self.stage(BootstrapStage::Unpack, || {
             let packages = self.unpack(&tree, &plan, &files)?;
             let stand_ins: &[_] = if self.request.kernel {
@@ -293,10 +293,10 @@ impl<'a> BootstrapJob<'a> {
     pub(super) fn tools(&self, names: &[String]) -> Result<Utf8PathBuf, BaseError> {
         self.retry_if_stale(|max_age| {
             let (_, plan) = self.plan(names, false, max_age)?;
-            let found = plan.packages.into_iter();
-            let found = found.filter(|planned| names.contains(&planned.name));
+            let tool_packages = plan.packages.into_iter();
+            let tool_packages = tool_packages.filter(|planned| names.contains(&planned.name));
             self.unpacked(&InstallPlan {
-                packages: found.collect(),
+                packages: tool_packages.collect(),
             })
         })
     }
@@ -314,31 +314,32 @@ impl<'a> BootstrapJob<'a> {
         }
         let files = self.fetch(plan)?;
         let parent = self.context.cache_dir.join("tools");
-        let made = |source| BaseError::Root {
+        let root_error = |source| BaseError::Root {
             path: folder.clone(),
             source,
         };
-        std::fs::create_dir_all(&parent).map_err(made)?;
+        std::fs::create_dir_all(&parent).map_err(root_error)?;
         let draft = StagedPath::of(&folder);
-        let tree = unpack::make_root(draft.path(), 0, self.distribution.merged, 0).map_err(made)?;
+        let tree =
+            unpack::make_root(draft.path(), 0, self.distribution.merged, 0).map_err(root_error)?;
         self.unpack(&tree, plan, &files)?;
         // The digest of each package was checked before it was unpacked.
         let mut whole = draft.verify(|_| Ok::<_, BaseError>(()))?;
         match whole.place() {
             // Another task created the directory concurrently, with the same content.
             Err(_) if folder.is_dir() => Ok(folder),
-            Err(source) => Err(made(source)),
+            Err(source) => Err(root_error(source)),
             Ok(()) => Ok(folder),
         }
     }
 
     fn fetch(&self, plan: &InstallPlan) -> Result<Vec<Utf8PathBuf>, BaseError> {
-        let wanted: Vec<_> = plan
+        let indexed_files: Vec<_> = plan
             .packages
             .iter()
             .map(|planned| planned.file.clone())
             .collect();
-        let files = self.fetcher.fetch_all(&wanted, &|done, total| {
+        let files = self.fetcher.fetch_all(&indexed_files, &|done, total| {
             self.emit_event(BootstrapEvent::Advanced {
                 stage: BootstrapStage::Fetch,
                 done,
@@ -365,7 +366,7 @@ impl<'a> BootstrapJob<'a> {
                 size: planned.file.size,
             })
             .collect();
-        let done = AtomicU64::new(0);
+        let unpacked_count = AtomicU64::new(0);
         let total = sources.len() as u64;
         let unpacker = DebUnpacker {
             tree,
@@ -374,10 +375,10 @@ impl<'a> BootstrapJob<'a> {
             cancel: &self.context.cancel,
         };
         let unpacked = unpacker.unpack(&sources, &|_| {
-            let done = done.fetch_add(1, Ordering::Relaxed) + 1;
+            let unpacked_count = unpacked_count.fetch_add(1, Ordering::Relaxed) + 1;
             self.emit_event(BootstrapEvent::Advanced {
                 stage: BootstrapStage::Unpack,
-                done,
+                done: unpacked_count,
                 total,
             });
         })?;

@@ -38,12 +38,12 @@ pub struct ArchiveSelection {
 pub fn choose(
     distribution: &str,
     architecture: &str,
-    asked: Vec<ProbedSource>,
+    probed_sources: Vec<ProbedSource>,
 ) -> Result<ArchiveSelection, ReleaseError> {
     let family = distribution.split('-').next().unwrap_or(distribution);
-    let accepted = accepted(family, architecture, &asked);
+    let accepted = accepted(family, architecture, &probed_sources);
     let mut selection = ArchiveSelection::default();
-    for ProbedSource { source, release } in asked {
+    for ProbedSource { source, release } in probed_sources {
         let own = accepted.get(&source.suite);
         let own = own.filter(|_| source.standing != SourceOrigin::Named);
         let place = format!(
@@ -80,10 +80,10 @@ struct OwnArchives {
 fn accepted(
     family: &str,
     architecture: &str,
-    asked: &[ProbedSource],
+    probed_sources: &[ProbedSource],
 ) -> BTreeMap<String, OwnArchives> {
     let mut suites: BTreeMap<String, Vec<&ReleaseFile>> = BTreeMap::new();
-    for ProbedSource { source, release } in asked {
+    for ProbedSource { source, release } in probed_sources {
         if let (true, Ok(Some(release))) = (source.standing != SourceOrigin::Named, release) {
             let suite = suites.entry(source.suite.clone()).or_default();
             suite.push(release);

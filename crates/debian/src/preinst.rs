@@ -110,8 +110,8 @@ impl<'a> PreinstPlan<'a> {
             .rev()
             .find_map(|line| line.strip_prefix(FAILED));
         let names = line.unwrap_or_default().split_whitespace();
-        let known = names.filter_map(|name| Some(*self.packages.get_key_value(name)?.0));
-        let mut failed: Vec<&'a str> = known.collect();
+        let package_names = names.filter_map(|name| Some(*self.packages.get_key_value(name)?.0));
+        let mut failed: Vec<&'a str> = package_names.collect();
         let mut configured: BTreeSet<&'a str> = BTreeSet::new();
         let mut steps = Vec::new();
         while !failed.is_empty() {

@@ -142,13 +142,13 @@ pub fn get(
 ) -> Result<Option<ReleaseFile>, ReleaseError> {
     let base = format!("{}/dists/{}", source.url, source.suite);
     let stored = StoredRelease::open(folder, &base);
-    if let Some(known) = &stored.record {
-        let age = freshness.now - known.asked;
+    if let Some(cached_record) = &stored.record {
+        let age = freshness.now - cached_record.asked;
         if (0..freshness.max_age_seconds).contains(&age) {
-            if known.signed.is_empty() && source.optional {
+            if cached_record.signed.is_empty() && source.optional {
                 return Ok(None);
             }
-            if let Ok(release) = verify(&stored, known, source, freshness) {
+            if let Ok(release) = verify(&stored, cached_record, source, freshness) {
                 return Ok(Some(release));
             }
         }
@@ -260,7 +260,7 @@ fn refresh(
         url: base.to_owned(),
         source,
     };
-    let known = stored
+    let cached_record = stored
         .record
         .as_ref()
         .filter(|record| record.detached.is_none() && stored.folder.join(&record.signed).is_file());
@@ -268,10 +268,10 @@ fn refresh(
     match fetcher.fetch_small(
         &url,
         RELEASE_BYTES_MAX,
-        known.map(|record| &record.validators),
+        cached_record.map(|record| &record.validators),
     ) {
         Ok(ConditionalResponse::NotModified) => {
-            let record = known.expect("only a known file is asked for conditionally");
+            let record = cached_record.expect("only a known file is asked for conditionally");
             let record = ReleaseRecord {
                 asked: now,
                 ..record.clone()
@@ -432,10 +432,10 @@ fn read(
         });
     }
     let mut files = BTreeMap::new();
-    let listed =
+    let listing =
         field("SHA256").ok_or_else(|| malformed("it lists no SHA-256 digests".to_owned()))?;
     // Skip the thousands of other listed files.
-    for line in listed.lines().filter(|line| line.contains("/Packages")) {
+    for line in listing.lines().filter(|line| line.contains("/Packages")) {
         let words: Vec<_> = line.split_whitespace().collect();
         let [digest, size, path] = words.as_slice() else {
             continue;
@@ -446,11 +446,11 @@ fn read(
                 "its list of digests has the line `{line}`"
             )));
         };
-        let listed = ListedFile {
+        let listing = ListedFile {
             sha256: digest.to_ascii_lowercase(),
             size,
         };
-        files.insert((*path).to_owned(), listed);
+        files.insert((*path).to_owned(), listing);
     }
     Ok(ReleaseFile {
         source: source.clone(),
@@ -467,7 +467,7 @@ fn read(
 impl ReleaseFile {
     /// The package indices of the source's components for an architecture.
     pub fn indices(&self, architecture: &str) -> Result<Vec<IndexFile>, ReleaseError> {
-        let mut found = Vec::new();
+        let mut indices = Vec::new();
         for component in &self.source.components {
             let Some(index) = self.index(component, architecture) else {
                 // An overlay need not have every component of its base.
@@ -481,9 +481,9 @@ impl ReleaseFile {
                     available: self.components.clone(),
                 });
             };
-            found.push(index);
+            indices.push(index);
         }
-        Ok(found)
+        Ok(indices)
     }
 
     /// The total size in bytes of the package indices for an architecture.

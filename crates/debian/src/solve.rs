@@ -54,13 +54,13 @@ pub fn solve<'p, 'a>(
     packages: &'p PackageIndex<'a>,
     request: &SolveRequest<'_>,
 ) -> Result<Vec<&'p IndexedPackage<'a>>, SolveError> {
-    let mut barred = BTreeSet::new();
+    let mut barred_packages = BTreeSet::new();
     let mut first_error = None;
     for _ in 0..=RESTARTS_MAX {
         let mut search = DependencySearch {
             packages,
             request,
-            barred: &barred,
+            barred: &barred_packages,
             chosen: BTreeMap::new(),
             queue: VecDeque::new(),
         };
@@ -78,10 +78,10 @@ pub fn solve<'p, 'a>(
                 // fails.
                 match culprits
                     .into_iter()
-                    .find(|culprit| !barred.contains(culprit))
+                    .find(|culprit| !barred_packages.contains(culprit))
                 {
                     Some(culprit) => {
-                        barred.insert(culprit);
+                        barred_packages.insert(culprit);
                     }
                     None => return Err(error),
                 }
@@ -183,28 +183,28 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
         group: &[PackageDependency<'a>],
     ) -> Result<(), SearchStop> {
         let provided =
-            |wanted: &PackageDependency<'_>| self.request.provided.contains(&wanted.name);
+            |dependency: &PackageDependency<'_>| self.request.provided.contains(&dependency.name);
         if group
             .iter()
-            .any(|wanted| provided(wanted) || self.is_chosen(wanted))
+            .any(|dependency| provided(dependency) || self.is_chosen(dependency))
         {
             return Ok(());
         }
         let mut offers: Vec<&'p IndexedPackage<'a>> = Vec::new();
         let (preferred, others): (Vec<&PackageDependency<'a>>, Vec<&PackageDependency<'a>>) = group
             .iter()
-            .partition(|wanted| self.request.preferred.contains(&wanted.name));
-        for wanted in preferred.into_iter().chain(others) {
+            .partition(|dependency| self.request.preferred.contains(&dependency.name));
+        for dependency in preferred.into_iter().chain(others) {
             offers.extend(
                 self.packages
-                    .candidate(wanted.name)
-                    .filter(|real| real.satisfies_by_name(wanted)),
+                    .candidate(dependency.name)
+                    .filter(|real| real.satisfies_by_name(dependency)),
             );
-            offers.extend(self.packages.providers(wanted));
+            offers.extend(self.packages.providers(dependency));
         }
         offers.retain(|offer| !self.barred.contains(offer.name));
-        let mut seen = BTreeSet::new();
-        offers.retain(|offer| seen.insert(offer.name));
+        let mut seen_names = BTreeSet::new();
+        offers.retain(|offer| seen_names.insert(offer.name));
         let free = offers.len() > 1;
         let mut stops = Vec::new();
         for offer in &offers {
@@ -213,7 +213,7 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
                 Some(stop) => stops.push(stop),
             }
         }
-        let wanted = group
+        let dependency = group
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
@@ -221,7 +221,7 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
         let reasons = if stops.is_empty() {
             group
                 .iter()
-                .map(|wanted| self.explain_unavailable(wanted))
+                .map(|dependency| self.explain_unavailable(dependency))
                 .collect::<Vec<_>>()
                 .join("; ")
         } else {
@@ -236,15 +236,15 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
         Err(SearchStop {
             error: SolveError::Unsatisfiable {
                 chain: self.chain(package.name),
-                wanted,
+                wanted: dependency,
                 reasons,
             },
             culprits,
         })
     }
 
-    fn explain_unavailable(&self, wanted: &PackageDependency<'_>) -> String {
-        match self.packages.candidate(wanted.name) {
+    fn explain_unavailable(&self, dependency: &PackageDependency<'_>) -> String {
+        match self.packages.candidate(dependency.name) {
             Some(real) if self.barred.contains(real.name) => {
                 format!("{} cannot be installed with the other packages", real.name)
             }
@@ -254,15 +254,15 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
                     real.name, real.version
                 )
             }
-            None => format!("the archives have no package {}", wanted.name),
+            None => format!("the archives have no package {}", dependency.name),
         }
     }
 
-    fn is_chosen(&self, wanted: &PackageDependency<'_>) -> bool {
-        match self.chosen.get(wanted.name) {
-            Some(choice) if choice.package.satisfies_by_name(wanted) => true,
+    fn is_chosen(&self, dependency: &PackageDependency<'_>) -> bool {
+        match self.chosen.get(dependency.name) {
+            Some(choice) if choice.package.satisfies_by_name(dependency) => true,
             _ => self.chosen.values().any(|choice| {
-                !choice.package.provides.is_empty() && choice.package.provides(wanted)
+                !choice.package.provides.is_empty() && choice.package.provides(dependency)
             }),
         }
     }
@@ -330,16 +330,16 @@ impl<'p, 'a> DependencySearch<'_, 'p, 'a> {
 
     /// The package and the packages that pulled it in, limited to those that had alternatives.
     fn free_ancestors(&self, name: &str) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut ancestors = Vec::new();
         let mut name = Some(name);
         while let Some(choice) = name.and_then(|name| self.chosen.get(name)) {
             if choice.free {
-                found.push((choice.turn, choice.package.name.to_owned()));
+                ancestors.push((choice.turn, choice.package.name.to_owned()));
             }
             name = choice.wanted_by;
         }
-        found.sort_by(|left, right| right.cmp(left));
-        found.into_iter().map(|(_, name)| name).collect()
+        ancestors.sort_by(|left, right| right.cmp(left));
+        ancestors.into_iter().map(|(_, name)| name).collect()
     }
 
     /// Formats the dependency chain: `c <- b <- a`.

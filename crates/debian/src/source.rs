@@ -127,39 +127,42 @@ pub enum SourceError {
 
 /// Finds a source for the suite and for those of its overlays that are carried anywhere.
 pub fn find(
-    wanted: &SuiteQuery<'_>,
+    query: &SuiteQuery<'_>,
     places: &SourceLocations<'_>,
 ) -> Result<Vec<SuiteSource>, SourceError> {
-    let apt = machine_sources(places.apt_root, wanted.architecture)?;
-    let mut found = Vec::new();
-    for (position, suite) in std::iter::once(&wanted.suite)
-        .chain(wanted.overlays.iter())
+    let apt = machine_sources(places.apt_root, query.architecture)?;
+    let mut suite_sources = Vec::new();
+    for (position, suite) in std::iter::once(&query.suite)
+        .chain(query.overlays.iter())
         .enumerate()
     {
         let optional = position > 0;
-        let sources = find_suite(suite, optional, wanted, places, &apt);
+        let sources = find_suite(suite, optional, query, places, &apt);
         if sources.is_empty() && !optional {
             return Err(SourceError::Nowhere {
                 suite: (*suite).to_owned(),
-                architecture: wanted.architecture.to_owned(),
+                architecture: query.architecture.to_owned(),
                 apt_root: places.apt_root.to_owned(),
             });
         }
-        found.extend(sources);
+        suite_sources.extend(sources);
     }
     // Unsigned sources count as third-party if a signed one exists.
-    let signed: BTreeSet<String> = found
+    let signed: BTreeSet<String> = suite_sources
         .iter()
         .filter(|source| !source.keyring.is_empty())
         .map(|source| source.suite.clone())
         .collect();
-    found.retain(|source| {
+    suite_sources.retain(|source| {
         source.standing == SourceOrigin::Named
             || !source.keyring.is_empty()
             || !signed.contains(&source.suite)
     });
-    match found.iter().find(|source| source.keyring.is_empty()) {
-        None => Ok(found),
+    match suite_sources
+        .iter()
+        .find(|source| source.keyring.is_empty())
+    {
+        None => Ok(suite_sources),
         Some(source) => Err(SourceError::NoKeyring {
             suite: source.suite.clone(),
             named_by: source.named_by.clone(),
@@ -170,7 +173,7 @@ pub fn find(
 fn find_suite(
     suite: &str,
     optional: bool,
-    wanted: &SuiteQuery<'_>,
+    query: &SuiteQuery<'_>,
     places: &SourceLocations<'_>,
     apt: &[SuiteSource],
 ) -> Vec<SuiteSource> {
@@ -179,7 +182,7 @@ fn find_suite(
         fallbacks: Vec::new(),
         suite: suite.to_owned(),
         components: if mirror.components.is_empty() {
-            wanted
+            query
                 .components
                 .iter()
                 .map(|component| (*component).to_owned())
@@ -188,7 +191,7 @@ fn find_suite(
             mirror.components.clone()
         },
         keyring: if mirror.keyring.is_empty() {
-            known_keyring(wanted.suite, suite, places, apt)
+            known_keyring(query.suite, suite, places, apt)
         } else {
             mirror.keyring.clone()
         },
@@ -203,7 +206,7 @@ fn find_suite(
         let source = || adjust_for_snapshot(from_mirror(mirror, "the pipeline's mirror"));
         return mirror.carries(suite).then(source).into_iter().collect();
     }
-    let named = places
+    let configured_mirrors = places
         .configured
         .iter()
         .filter(|mirror| mirror.suites.iter().any(|known| known == suite));
@@ -211,25 +214,25 @@ fn find_suite(
         .configured
         .iter()
         .filter(|mirror| mirror.suites.is_empty());
-    let mut found: Vec<SuiteSource> = Vec::new();
-    for mirror in named.chain(any) {
+    let mut sources: Vec<SuiteSource> = Vec::new();
+    for mirror in configured_mirrors.chain(any) {
         let source = from_mirror(mirror, "the worker's configuration");
-        found.push(SuiteSource {
+        sources.push(SuiteSource {
             // A mirror without a suite list may lack this suite if another mirror has it.
-            optional: optional || (mirror.suites.is_empty() && !found.is_empty()),
+            optional: optional || (mirror.suites.is_empty() && !sources.is_empty()),
             ..source
         });
     }
-    let standing = match found.is_empty() {
+    let standing = match sources.is_empty() {
         true => SourceOrigin::Machine,
         false => SourceOrigin::Beneath,
     };
     let machine = apt.iter().filter(|source| source.suite == suite);
-    found.extend(machine.map(|source| SuiteSource {
+    sources.extend(machine.map(|source| SuiteSource {
         standing,
         ..source.clone()
     }));
-    found
+    sources
 }
 
 /// Handles a URL that ends with a timestamp, as in `/archive/debian/20261101T000000Z`. It is a
@@ -320,20 +323,20 @@ pub fn machine_sources(
         architecture,
         trusted: trusted_keyrings(apt_root),
     };
-    let mut found = Vec::new();
+    let mut sources = Vec::new();
     let main = apt_root.join("sources.list");
     if let Some(text) = read_optional(&main)? {
-        reader.one_line(&text, &main, &mut found);
+        reader.one_line(&text, &main, &mut sources);
     }
     for path in apt_conf::parts(&apt_root.join("sources.list.d")) {
         let Some(text) = read_optional(&path)? else {
             continue;
         };
         match path.extension() {
-            Some("list") => reader.one_line(&text, &path, &mut found),
+            Some("list") => reader.one_line(&text, &path, &mut sources),
             Some("sources") => {
                 for stanza in ControlStanzas::new(&without_comments(&text)) {
-                    reader.deb822(&stanza, &path, &mut found);
+                    reader.deb822(&stanza, &path, &mut sources);
                 }
             }
             _ => {}
@@ -341,7 +344,7 @@ pub fn machine_sources(
     }
     // The same suite of the same archive may be written twice (one line per component).
     let mut merged: Vec<SuiteSource> = Vec::new();
-    for source in found {
+    for source in sources {
         match merged
             .iter_mut()
             .find(|known| known.url == source.url && known.suite == source.suite)
@@ -402,7 +405,7 @@ struct SourcesReader<'a> {
 }
 
 impl SourcesReader<'_> {
-    fn deb822(&self, stanza: &ControlStanza<'_>, path: &Utf8Path, found: &mut Vec<SuiteSource>) {
+    fn deb822(&self, stanza: &ControlStanza<'_>, path: &Utf8Path, sources: &mut Vec<SuiteSource>) {
         let words = |key: &str| -> Vec<&str> {
             stanza
                 .get(key)
@@ -430,13 +433,13 @@ impl SourcesReader<'_> {
                         check_valid_until: !off("Check-Valid-Until"),
                         path,
                     },
-                    found,
+                    sources,
                 );
             }
         }
     }
 
-    fn one_line(&self, text: &str, path: &Utf8Path, found: &mut Vec<SuiteSource>) {
+    fn one_line(&self, text: &str, path: &Utf8Path, sources: &mut Vec<SuiteSource>) {
         for line in text.lines() {
             let line = line.split('#').next().unwrap_or_default().trim();
             let Some(rest) = line
@@ -475,7 +478,7 @@ impl SourcesReader<'_> {
                     check_valid_until: !option("check-valid-until").is_some_and(is_no),
                     path,
                 },
-                found,
+                sources,
             );
         }
     }
@@ -515,18 +518,18 @@ impl SourcesReader<'_> {
         Some(by_priority(&text, self.architecture))
     }
 
-    fn push(&self, source: FoundSource<'_>, found: &mut Vec<SuiteSource>) {
-        let listed = self.resolve_mirror_list(source.url).unwrap_or_default();
-        let url = listed.first().map_or(source.url, String::as_str);
+    fn push(&self, source: FoundSource<'_>, sources: &mut Vec<SuiteSource>) {
+        let mirrors = self.resolve_mirror_list(source.url).unwrap_or_default();
+        let url = mirrors.first().map_or(source.url, String::as_str);
         let expand = |url: &str| trim_url(&url.replace("$(ARCH)", self.architecture));
         // A flat repository (`deb URL ./`) has no suite; other transports are not fetched here.
         if !is_http(url) || source.suite.ends_with('/') || source.components.is_empty() {
             return;
         }
         let components: BTreeSet<&str> = source.components.iter().copied().collect();
-        found.push(SuiteSource {
+        sources.push(SuiteSource {
             url: expand(url),
-            fallbacks: listed.iter().skip(1).map(|url| expand(url)).collect(),
+            fallbacks: mirrors.iter().skip(1).map(|url| expand(url)).collect(),
             suite: source.suite.replace("$(ARCH)", self.architecture),
             components: components.into_iter().map(ToOwned::to_owned).collect(),
             keyring: source.keyring.clone(),

@@ -452,11 +452,11 @@ impl UnpackJob<'_> {
             .folders
             .lock()
             .unwrap_or_else(|e| e.into_inner());
-        let known = folders
+        let entry = folders
             .entry(canonical)
             .or_insert((self.position, attributes));
-        if self.position < known.0 {
-            *known = (self.position, attributes);
+        if self.position < entry.0 {
+            *entry = (self.position, attributes);
         }
         Ok(())
     }

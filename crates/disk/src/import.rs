@@ -118,7 +118,7 @@ impl BaseImport<'_> {
         };
         let tree = create_root(root, self.host_base)?;
         let mut unpacker = TarUnpacker::new(&tree, self.limits, self.cancel);
-        let mut kept = None;
+        let mut imported_disk = None;
         match self.format {
             FileFormat::Rootfs => {
                 let file = File::open(self.file).map_err(io("open", self.file))?;
@@ -126,7 +126,7 @@ impl BaseImport<'_> {
                 unpacker.layer(stream, unpack::WhiteoutMode::Files)?;
             }
             FileFormat::Oci => {
-                let made = layout::layers(self).and_then(|layers| {
+                let unpack_result = layout::layers(self).and_then(|layers| {
                     for layer in layers {
                         layout::unpack(&layer, &mut unpacker)?;
                     }
@@ -134,19 +134,19 @@ impl BaseImport<'_> {
                 });
                 // The extracted blobs are large and no longer needed.
                 let _ = std::fs::remove_dir_all(self.scratch);
-                made?;
+                unpack_result?;
             }
             FileFormat::Disk => {
                 std::fs::create_dir(self.scratch).map_err(io("make", self.scratch))?;
                 let raw = self.scratch.join("disk.raw");
-                let found = disk::prepare(self.file, &raw, self.limits, self.cancel)?;
-                disk::files(&raw, &found, &mut unpacker)?;
-                kept = Some((raw, found));
+                let imported_layout = disk::prepare(self.file, &raw, self.limits, self.cancel)?;
+                disk::files(&raw, &imported_layout, &mut unpacker)?;
+                imported_disk = Some((raw, imported_layout));
             }
         }
         Ok(ImportedBase {
             left_out: unpacker.finish()?,
-            disk: kept,
+            disk: imported_disk,
         })
     }
 }

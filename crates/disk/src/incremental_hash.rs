@@ -77,30 +77,30 @@ pub fn hash(
     let mut values = Vec::with_capacity(manifest.chunks().len());
     let mut open = Vec::new();
     for (place, chunk) in manifest.chunks().iter().enumerate() {
-        let known = before
+        let cached_value = before
             .and_then(|before| before.0.get(place))
             // A short last chunk has its own digest, so equal digests mean equal subtrees.
             .filter(|(digest, _)| {
                 digest == chunk && (chunk.is_some() || !is_last(manifest, place))
             });
-        if known.is_none() {
+        if cached_value.is_none() {
             open.push(place);
         }
-        values.push(known.copied().unwrap_or((*chunk, [0; 32])));
+        values.push(cached_value.copied().unwrap_or((*chunk, [0; 32])));
     }
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let shares = open.chunks(open.len().div_ceil(threads).max(SHARE_MIN));
-    let found = std::thread::scope(|scope| {
+    let hashes = std::thread::scope(|scope| {
         let hashing: Vec<_> = shares
             .map(|share| scope.spawn(|| subtrees(file, manifest, share)))
             .collect();
         let joined = hashing.into_iter().map(|share| {
-            let found = share.join();
-            found.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            let hashes = share.join();
+            hashes.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         joined.collect::<io::Result<Vec<_>>>()
     })?;
-    for (place, value) in open.into_iter().zip(found.into_iter().flatten()) {
+    for (place, value) in open.into_iter().zip(hashes.into_iter().flatten()) {
         values[place].1 = value;
     }
     let root = root(&values, len);

@@ -205,7 +205,7 @@ impl LruCache {
     /// # Errors
     /// The folder cannot be listed.
     pub fn restore(&self, kind: CacheEntryKind, folder: &Utf8Path) -> io::Result<()> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             let Ok(path) = Utf8PathBuf::from_path_buf(entry.path()) else {
@@ -218,12 +218,12 @@ impl LruCache {
             };
             if is_one {
                 // A rename updates the inode's change time, and nothing else here does.
-                found.push(((metadata.ctime(), metadata.ctime_nsec()), path));
+                entries.push(((metadata.ctime(), metadata.ctime_nsec()), path));
             }
         }
-        found.sort();
+        entries.sort();
         let mut things = self.lock_entries();
-        for (_, path) in found {
+        for (_, path) in entries {
             let bytes = match kind {
                 CacheEntryKind::Layer => None,
                 CacheEntryKind::Disk => Some(size(kind, &path)),
@@ -242,8 +242,8 @@ impl LruCache {
         let unmeasured = || {
             let things = self.lock_entries();
             let mut all = things.all.iter();
-            let found = all.find(|(_, thing)| thing.bytes.is_none());
-            found.map(|(path, thing)| (path.clone(), thing.kind, thing.born))
+            let unmeasured_entry = all.find(|(_, thing)| thing.bytes.is_none());
+            unmeasured_entry.map(|(path, thing)| (path.clone(), thing.kind, thing.born))
         };
         let mut last = None;
         while let Some((path, kind, born)) = unmeasured().filter(|_| !stop.is_cancelled()) {
@@ -260,7 +260,7 @@ impl LruCache {
         }
     }
 
-    /// Moves a finished entry into the cache. If it is already cached, `made` is deleted instead.
+    /// Moves a finished entry into the cache. If it is already cached, `verified_path` is deleted instead.
     /// Blocks.
     ///
     /// # Errors
@@ -268,18 +268,18 @@ impl LruCache {
     pub fn place(
         self: &Arc<Self>,
         kind: CacheEntryKind,
-        mut made: VerifiedPath,
+        mut verified_path: VerifiedPath,
     ) -> io::Result<CachePin> {
-        let path = made.target().to_owned();
+        let path = verified_path.target().to_owned();
         // Rename under the lock, so that every named entry is also tracked.
         let mut things = self.lock_entries();
         if let Some(born) = things.pin(&path) {
             return Ok(self.pinned(&path, born));
         }
-        if made.place().is_err() {
+        if verified_path.place().is_err() {
             // A leftover from a failed eviction.
             staging::hide(&path)?;
-            made.place()?;
+            verified_path.place()?;
         }
         let pin = self.pinned(&path, things.put(kind, &path));
         drop(things);
@@ -305,7 +305,7 @@ impl LruCache {
 
     /// Removes a corrupt entry, even if it is in use. Blocks.
     pub fn discard(&self, path: &Utf8Path) {
-        let gone: Vec<_> = {
+        let removed_paths: Vec<_> = {
             let mut things = self.lock_entries();
             let thing = things.all.remove(path);
             let files = thing.map(|thing| thing.kind.files(path));
@@ -315,7 +315,7 @@ impl LruCache {
                 .filter_map(|file| hide(file))
                 .collect()
         };
-        remove_all(&gone);
+        remove_all(&removed_paths);
     }
 
     /// Adds a finished entry or updates a grown one, and evicts to make room. Blocks.
@@ -336,10 +336,10 @@ impl LruCache {
     /// The entries of a kind, most recently used first.
     pub fn entries(&self, kind: CacheEntryKind) -> Vec<Utf8PathBuf> {
         let things = self.lock_entries();
-        let found = things.all.iter().filter(|(_, thing)| thing.kind == kind);
-        let mut found: Vec<_> = found.map(|(path, thing)| (thing.used, path)).collect();
-        found.sort_unstable_by(|one, other| other.cmp(one));
-        found.into_iter().map(|(_, path)| path.clone()).collect()
+        let matches = things.all.iter().filter(|(_, thing)| thing.kind == kind);
+        let mut matches: Vec<_> = matches.map(|(path, thing)| (thing.used, path)).collect();
+        matches.sort_unstable_by(|one, other| other.cmp(one));
+        matches.into_iter().map(|(_, path)| path.clone()).collect()
     }
 
     /// Removes an entry from the cache and renames it to `to`, unless it has another pin or is
@@ -379,7 +379,7 @@ impl LruCache {
 
     /// Evicts least recently used entries until the limits hold. `at` is any path on the disk.
     fn make_room(&self, at: &Utf8Path) {
-        let mut gone = Vec::new();
+        let mut removed_paths = Vec::new();
         let lacking = self.reserve.saturating_sub(free(at));
         {
             let mut things = self.lock_entries();
@@ -405,7 +405,7 @@ impl LruCache {
                     self.evicted.with(&[thing.kind.label()]).inc();
                     debug!(%path, bytes, "Evicting the least recently used cache entry.");
                     let files = thing.kind.files(&path);
-                    gone.extend(files.iter().filter_map(|file| hide(file)));
+                    removed_paths.extend(files.iter().filter_map(|file| hide(file)));
                 }
             }
             for kind in CacheEntryKind::ALL {
@@ -414,7 +414,7 @@ impl LruCache {
                     .set(things.bytes(Some(kind)));
             }
         }
-        if lacking > 0 && !gone.is_empty() {
+        if lacking > 0 && !removed_paths.is_empty() {
             let reserve = self.reserve;
             info!(
                 lacking,
@@ -422,12 +422,12 @@ impl LruCache {
             );
         }
         // Not under the lock: a layer has thousands of files.
-        remove_all(&gone);
+        remove_all(&removed_paths);
     }
 }
 
-fn remove_all(gone: &[Utf8PathBuf]) {
-    for path in gone {
+fn remove_all(removed_paths: &[Utf8PathBuf]) {
+    for path in removed_paths {
         if let Err(err) = remove(path) {
             warn!(%path, error = %err, "Cannot remove a cache entry; will retry at the worker's next start.");
         }

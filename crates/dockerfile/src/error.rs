@@ -88,10 +88,10 @@ pub(crate) fn refuse<T>(
 }
 
 /// A hint that names the nearest of the known words, or else all of them.
-pub(crate) fn suggest(word: &str, known: &[&str]) -> String {
-    match oast_model::document::suggest::nearest(word, known.iter().copied()) {
+pub(crate) fn suggest(word: &str, candidates: &[&str]) -> String {
+    match oast_model::document::suggest::nearest(word, candidates.iter().copied()) {
         Some(nearest) => format!("did you mean `{nearest}`?"),
-        None if known.is_empty() => "remove it".to_owned(),
-        None => format!("use one of {}", known.join(", ")),
+        None if candidates.is_empty() => "remove it".to_owned(),
+        None => format!("use one of {}", candidates.join(", ")),
     }
 }

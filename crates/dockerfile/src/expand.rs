@@ -94,10 +94,10 @@ pub fn expand(
 pub fn check(file: &str, text: &str) -> DockerfileExpansion {
     let mut build = DockerfileBuild::new("Dockerfile");
     let ids = crate::summary::summary(text).unwrap_or_default().secrets;
-    let given = ids
+    let secrets = ids
         .into_iter()
         .filter_map(|id| Some((id, "secret".parse().ok()?)));
-    build.secrets = given.collect();
+    build.secrets = secrets.collect();
     let mut expansion = expand_alone(&build, &context::LoneDockerfile(text));
     // The keys are made up here, so nobody could act on a warning about them.
     let is_own = |warning: &DockerfileError| warning.file == build.path;

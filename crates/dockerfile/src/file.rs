@@ -112,7 +112,7 @@ impl ParsedDockerfile {
     /// The values of the global arguments, with those that Docker defines itself.
     pub(crate) fn global_values(
         &self,
-        given: &BTreeMap<String, String>,
+        overrides: &BTreeMap<String, String>,
         arch: Arch,
         target: &ParsedStage,
     ) -> Result<BTreeMap<String, String>, DockerfileError> {
@@ -132,8 +132,8 @@ impl ParsedDockerfile {
         let stage = target.from.name.as_deref().unwrap_or("default");
         values.insert("TARGETSTAGE".to_owned(), stage.to_owned());
         for (name, value) in &mut values {
-            if let Some(given) = given.get(name) {
-                value.clone_from(given);
+            if let Some(overrides) = overrides.get(name) {
+                value.clone_from(overrides);
             }
         }
         for global in &self.globals {
@@ -142,7 +142,7 @@ impl ParsedDockerfile {
             };
             let placed = |error: InstructionError| error.at(&self.path, global.source.line);
             for (name, default) in args {
-                let value = match (given.get(name), default) {
+                let value = match (overrides.get(name), default) {
                     (Some(value), _) => value.clone(),
                     (None, Some(default)) => self.scope(&values).word(default).map_err(placed)?,
                     (None, None) => continue,

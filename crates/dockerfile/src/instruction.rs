@@ -120,14 +120,15 @@ impl CommandForm {
 impl Instruction {
     /// Parses a logical line and the contents of its heredocs.
     pub(crate) fn parse(text: &str, heredocs: &[String], escape: char) -> InstructionResult<Self> {
-        let (written, rest) = first_word(text);
+        let (keyword_text, rest) = first_word(text);
         let mut keywords = KEYWORDS.into_iter();
-        let Some((keyword, known)) = keywords.find(|(one, _)| one.eq_ignore_ascii_case(written))
+        let Some((keyword, known_flags)) =
+            keywords.find(|(one, _)| one.eq_ignore_ascii_case(keyword_text))
         else {
-            let message = format!("`{}` is not an instruction", shorten(written));
-            return refuse(message, unknown_keyword_hint(written, escape));
+            let message = format!("`{}` is not an instruction", shorten(keyword_text));
+            return refuse(message, unknown_keyword_hint(keyword_text, escape));
         };
-        let (flags, rest) = InstructionFlags::parse(keyword, known, rest, escape)?;
+        let (flags, rest) = InstructionFlags::parse(keyword, known_flags, rest, escape)?;
         if rest.is_empty() && !matches!(keyword, "CMD" | "ENTRYPOINT") {
             return refuse(
                 format!("{keyword} has no arguments"),
@@ -210,13 +211,14 @@ pub(crate) fn is_remote(source: &str) -> bool {
 }
 
 /// A word that is not written like a keyword usually belongs to the line before.
-fn unknown_keyword_hint(written: &str, escape: char) -> String {
+fn unknown_keyword_hint(keyword_text: &str, escape: char) -> String {
     let keywords = KEYWORDS.map(|(one, _)| one);
-    if written.chars().all(|next| next.is_ascii_uppercase()) {
-        return suggest(written, &keywords);
+    if keyword_text.chars().all(|next| next.is_ascii_uppercase()) {
+        return suggest(keyword_text, &keywords);
     }
     let hint = format!("to continue the previous line, end that line with `{escape}`");
-    match nearest(written, keywords).filter(|_| written.starts_with(char::is_alphabetic)) {
+    match nearest(keyword_text, keywords).filter(|_| keyword_text.starts_with(char::is_alphabetic))
+    {
         Some(meant) => format!("{hint}; or did you mean `{meant}`?"),
         None => hint,
     }

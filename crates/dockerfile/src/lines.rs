@@ -34,12 +34,12 @@ impl HeredocMarker {
     pub(crate) fn parse(word: &str) -> Option<HeredocMarker> {
         let redirection = word.trim_start_matches(|next: char| next.is_ascii_digit());
         let rest = redirection.strip_prefix("<<")?;
-        let written = rest.strip_prefix('-').unwrap_or(rest).trim_start();
-        let name = unquote(written, '\\');
+        let marker_text = rest.strip_prefix('-').unwrap_or(rest).trim_start();
+        let name = unquote(marker_text, '\\');
         (!name.is_empty() && !name.contains('<')).then(|| HeredocMarker {
             name,
             strips_tabs: rest.starts_with('-'),
-            is_quoted: written.contains(['"', '\'']),
+            is_quoted: marker_text.contains(['"', '\'']),
         })
     }
 
@@ -78,8 +78,8 @@ pub(crate) fn heredoc_markers(text: &str) -> Vec<HeredocMarker> {
     if keyword.eq_ignore_ascii_case("ONBUILD") {
         (keyword, rest) = first_word(rest);
     }
-    let mut known = ["RUN", "COPY", "ADD"].iter();
-    let takes_heredocs = known.any(|known| known.eq_ignore_ascii_case(keyword));
+    let mut candidate = ["RUN", "COPY", "ADD"].iter();
+    let takes_heredocs = candidate.any(|candidate| candidate.eq_ignore_ascii_case(keyword));
     if !takes_heredocs || matches!(json_list(rest), Ok(Some(_))) {
         return Vec::new();
     }
@@ -97,12 +97,13 @@ pub(crate) fn split(file: &str, text: &str) -> Result<(char, Vec<LogicalLine>), 
         return Err(error.at(file, line));
     }
     let mut escape = '\\';
-    let mut seen = Vec::new();
+    let mut seen_directives = Vec::new();
     for (line, text) in numbered() {
         let Some((name, value)) = directive(text) else {
             break;
         };
-        apply_directive(name, value, &mut seen, &mut escape).map_err(|e| e.at(file, line))?;
+        apply_directive(name, value, &mut seen_directives, &mut escape)
+            .map_err(|e| e.at(file, line))?;
     }
     let (mut lines, mut instructions) = (numbered(), Vec::new());
     while let Some((line, first)) = lines.find(|(_, text)| has_content(text)) {
@@ -164,21 +165,21 @@ fn read_heredoc<'a>(
 /// The name and value of a line such as `# escape=\`. Any other name makes it a comment.
 fn directive(line: &str) -> Option<(&'static str, &str)> {
     let (name, value) = line.trim().strip_prefix('#')?.split_once('=')?;
-    let mut known = ["syntax", "escape", "check"].into_iter();
-    let name = known.find(|known| known.eq_ignore_ascii_case(name.trim()))?;
+    let mut candidate = ["syntax", "escape", "check"].into_iter();
+    let name = candidate.find(|candidate| candidate.eq_ignore_ascii_case(name.trim()))?;
     Some((name, value.trim()))
 }
 
 fn apply_directive(
     name: &'static str,
     value: &str,
-    seen: &mut Vec<&'static str>,
+    seen_directives: &mut Vec<&'static str>,
     escape: &mut char,
 ) -> InstructionResult<()> {
-    if seen.contains(&name) {
+    if seen_directives.contains(&name) {
         return refuse(format!("the directive `{name}` is repeated"), "keep one");
     }
-    seen.push(name);
+    seen_directives.push(name);
     match (name, value) {
         ("escape", "\\") => *escape = '\\',
         ("escape", "`") => *escape = '`',

@@ -289,9 +289,9 @@ impl GitHostClient {
     /// Reads the `hash` of a commit, which never changes, only once.
     pub(crate) async fn expand_commit(&self, call: &HostCall) -> Result<String, GitHostError> {
         let key = (self.account.clone(), call.path.clone());
-        let known = self.state().expansions.get(&key).cloned();
-        if let Some(known) = known {
-            return Ok(known);
+        let cached_commit = self.state().expansions.get(&key).cloned();
+        if let Some(cached_commit) = cached_commit {
+            return Ok(cached_commit);
         }
         let commit = self.call(call).await?;
         let hash = commit["hash"].as_str().unwrap_or_default().to_owned();

@@ -20,8 +20,8 @@ const PAGES_MAX: usize = 100;
 
 /// The text at a JSON pointer, or an empty one.
 fn text_at<'v>(value: &'v Value, pointer: &str) -> &'v str {
-    let found = value.pointer(pointer).and_then(Value::as_str);
-    found.unwrap_or_default()
+    let text = value.pointer(pointer).and_then(Value::as_str);
+    text.unwrap_or_default()
 }
 
 /// Whether both pointers lead to a value, and to the same one.

@@ -23,7 +23,7 @@ impl GitHostClient {
     /// # Errors
     /// The list could not be read completely.
     pub async fn pull_requests(&self) -> Result<Vec<OpenPullRequest>, GitHostError> {
-        let listed = match self.project.api {
+        let listing = match self.project.api {
             HostApi::Github => github::pull_requests(self).await,
             HostApi::Gitea => gitea::pull_requests(self).await,
             HostApi::AzureDevops => azure::pull_requests(self).await,
@@ -31,7 +31,7 @@ impl GitHostClient {
             HostApi::Bitbucket => bitbucket::pull_requests(self).await,
         }?;
         let mut by_number = BTreeMap::new();
-        for mut pull in listed {
+        for mut pull in listing {
             if pull.number > 0 && is_commit_id(&pull.head) && is_plain_ref(&pull.fetch_ref) {
                 pull.title = line(&pull.title, LABEL_MAX);
                 pull.author = line(&pull.author, LABEL_MAX);

@@ -52,8 +52,8 @@ pub(crate) fn line(text: &str, max: usize) -> String {
     if text.chars().count() <= max {
         return text.to_owned();
     }
-    let kept = text.chars().take(max.saturating_sub(ELLIPSIS.len()));
-    kept.chain(ELLIPSIS.chars()).collect()
+    let prefix = text.chars().take(max.saturating_sub(ELLIPSIS.len()));
+    prefix.chain(ELLIPSIS.chars()).collect()
 }
 
 /// The first lines of `text`, in at most `max` bytes.

@@ -138,9 +138,9 @@ pub fn signal_number(text: &str) -> Option<i32> {
     } else if let Some(rest) = name.strip_prefix("RTMAX") {
         RTMAX + offset(rest)?
     } else {
-        let named = (1..).zip(NAMES.split(' ')).find(|(_, one)| *one == name);
-        let named = named.map(|(number, _)| number);
-        named.or_else(|| name.parse().ok())?
+        let signal = (1..).zip(NAMES.split(' ')).find(|(_, one)| *one == name);
+        let signal = signal.map(|(number, _)| number);
+        signal.or_else(|| name.parse().ok())?
     };
     (1..=RTMAX).contains(&number).then_some(number)
 }

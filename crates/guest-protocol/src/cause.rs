@@ -65,7 +65,7 @@ pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>)
         .filter(|(_, line)| !line.trim().is_empty())
         .unzip();
     let own = (0..lines.len()).rev().filter(|at| !is_echo(&lines[*at]));
-    let last = |wanted: &dyn Fn(usize) -> bool| own.clone().find(|at| wanted(*at));
+    let last = |is_candidate: &dyn Fn(usize) -> bool| own.clone().find(|at| is_candidate(*at));
     let at = last(&|at| is_announced(&lines[..at], &lines[at]))
         .max(last(&|at| is_marked(priorities[at], &lines[at])))
         .or_else(|| last(&|at| is_complaint(&lines[at])))

@@ -25,8 +25,8 @@ impl UserAccount {
 
     /// Reads a container's `USER` as Docker does: a number needs no entry, and a group replaces all
     /// of the user's own. The error names what the files lack.
-    pub(crate) fn of_container(users: &str, groups: &str, written: &str) -> Result<Self, String> {
-        let (user, group) = written.split_once(':').unwrap_or((written, ""));
+    pub(crate) fn of_container(users: &str, groups: &str, user_spec: &str) -> Result<Self, String> {
+        let (user, group) = user_spec.split_once(':').unwrap_or((user_spec, ""));
         let user = if user.is_empty() { "0" } else { user };
         // A tree that was built from `scratch` has no entry even for root.
         let number = |name: &str| name.parse().ok().or_else(|| (name == "root").then_some(0));
@@ -39,14 +39,15 @@ impl UserAccount {
                 home: "/".to_owned(),
             })
         };
-        let found = Self::among(users, groups, user).or_else(unlisted);
-        let mut account = found.ok_or_else(|| format!("user `{user}` in its /etc/passwd"))?;
+        let user_account = Self::among(users, groups, user).or_else(unlisted);
+        let mut account =
+            user_account.ok_or_else(|| format!("user `{user}` in its /etc/passwd"))?;
         if !group.is_empty() {
-            let listed = groups.lines().find_map(|line| {
+            let listed_gid = groups.lines().find_map(|line| {
                 let mut fields = line.split(':');
                 (fields.next()? == group).then(|| fields.nth(1)?.parse().ok())?
             });
-            let gid = listed.or_else(|| number(group));
+            let gid = listed_gid.or_else(|| number(group));
             account.gid = gid.ok_or_else(|| format!("group `{group}` in its /etc/group"))?;
             account.groups = vec![account.gid];
         }

@@ -90,9 +90,9 @@ impl<'a> UnitGroup<'a> {
 
     /// The processes of the group and of the groups below it.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        let mut found = Vec::new();
-        collect_processes(&self.directory, &mut found);
-        found
+        let mut pids = Vec::new();
+        collect_processes(&self.directory, &mut pids);
+        pids
     }
 
     fn unified(&self, file: &str, key: &str) -> Option<u64> {
@@ -111,16 +111,16 @@ impl<'a> UnitGroup<'a> {
     }
 }
 
-fn collect_processes(directory: &Path, found: &mut Vec<u32>) {
+fn collect_processes(directory: &Path, pids: &mut Vec<u32>) {
     let list = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
-    found.extend(list.lines().filter_map(|line| line.parse::<u32>().ok()));
+    pids.extend(list.lines().filter_map(|line| line.parse::<u32>().ok()));
     // Listing a group is slow. One without subgroups has only its own two links.
     if fs::metadata(directory).is_ok_and(|it| it.nlink() == 2) {
         return;
     }
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            collect_processes(&entry.path(), found);
+            collect_processes(&entry.path(), pids);
         }
     }
 }

@@ -83,9 +83,9 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
     let child = started.inspect_err(|_| _ = relay(&mut output))?;
     let (mut status, mut is_stopping) = (None, false);
     let status = loop {
-        let wanted = [signals.as_raw_fd(), descriptor(output.as_ref())];
+        let descriptors = [signals.as_raw_fd(), descriptor(output.as_ref())];
         let pause_ms = status.map_or(u64::MAX, |_| GROUP_POLL_MS);
-        sys::poll(wanted.map(|fd| (fd, libc::POLLIN)), pause_ms);
+        sys::poll(descriptors.map(|fd| (fd, libc::POLLIN)), pause_ms);
         relay(&mut output);
         while let Some(signal) = next_signal(&mut signals) {
             is_stopping |= signal == libc::SIGTERM;
@@ -95,9 +95,9 @@ fn supervise(mut command: Command, stop_signal: i32) -> io::Result<ProcessEnd> {
                 other => _ = send(child as i32, other),
             }
         }
-        while let Some((process, ended)) = reap() {
+        while let Some((process, exit)) = reap() {
             if process == child {
-                status = Some(ended);
+                status = Some(exit);
                 // A shell that wraps the server dies without passing the signal on.
                 if is_stopping {
                     sys::signal_group(child, stop_signal);

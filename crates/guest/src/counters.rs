@@ -71,17 +71,17 @@ impl<'a> LabelledName<'a> {
     }
 
     fn label(&self, names: &[&str]) -> Option<&str> {
-        let found = self.labels.iter().find(|(name, ..)| names.contains(name));
-        found.map(|(_, _, value)| value.as_str())
+        let entry = self.labels.iter().find(|(name, ..)| names.contains(name));
+        entry.map(|(_, _, value)| value.as_str())
     }
 
     fn selects(&self, sample: &LabelledName<'_>) -> bool {
-        let holds = |(label, operator, wanted): &(&str, &str, String)| {
+        let holds = |(label, operator, expected): &(&str, &str, String)| {
             let value = sample.label(&[label]).unwrap_or_default();
             let is_equal = if operator.ends_with('~') {
-                matches(wanted, value)
+                matches(expected, value)
             } else {
-                wanted == value
+                expected == value
             };
             is_equal != operator.starts_with('!')
         };

@@ -235,7 +235,7 @@ impl ExecSession {
             [None, None] => 10,
             _ => EXIT_POLL_MS,
         };
-        let wanted = [
+        let descriptors = [
             (
                 link.descriptor(),
                 if is_full {
@@ -248,7 +248,7 @@ impl ExecSession {
             (descriptor(self.outputs[0].as_ref()), libc::POLLIN),
             (descriptor(self.outputs[1].as_ref()), libc::POLLIN),
         ];
-        sys::poll(wanted, pause_ms)
+        sys::poll(descriptors, pause_ms)
     }
 
     fn accept(&mut self, input: GuestExecInput) {

@@ -362,10 +362,10 @@ impl GuestInstance {
         let _order = lock(&self.stored);
         if !self.lock().modified {
             // A full disk must not keep an operator from getting a shell.
-            let written = make_directory(&self.machine.state(""), 0o700)
+            let write_result = make_directory(&self.machine.state(""), 0o700)
                 .and_then(|()| replace_file(&self.machine.state(MODIFIED_FILE), b"", 0o600));
             self.update(|state| !std::mem::replace(&mut state.modified, true));
-            written?;
+            write_result?;
         }
         Ok(())
     }

@@ -110,7 +110,7 @@ impl LogSender<'_> {
         options.extend(until.map(|until| format!("--until=@{}", until / 1_000_000 + 1)));
         let journal = JournalReader::start(&self.instance.machine, &self.units, &options);
         let mut journal = journal.map_err(unavailable)?;
-        let mut found = 0;
+        let mut match_count = 0;
         while let Some(entry) = journal
             .next()
             .map_err(unavailable)?
@@ -125,8 +125,8 @@ impl LogSender<'_> {
                 break;
             }
             self.position = LogPosition::At(entry.cursor);
-            found += 1;
-            if found == count {
+            match_count += 1;
+            if match_count == count {
                 break;
             }
         }

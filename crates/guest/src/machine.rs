@@ -69,8 +69,9 @@ impl GuestMachine {
     /// One of the system's programs, with an empty environment and no input.
     pub(crate) fn program(&self, name: &str) -> Command {
         let mut candidates = SEARCH_PATH.split(':').map(|dir| self.path(dir).join(name));
-        let found = candidates.find(|path| path.exists());
-        let mut command = Command::new(found.unwrap_or_else(|| self.path("/usr/bin").join(name)));
+        let program_path = candidates.find(|path| path.exists());
+        let mut command =
+            Command::new(program_path.unwrap_or_else(|| self.path("/usr/bin").join(name)));
         command.env_clear().env("PATH", SEARCH_PATH);
         command.stdin(Stdio::null());
         command

@@ -163,15 +163,15 @@ fn resolve(
     match command {
         GuestCommand::Argv(argv) => Ok((argv.clone(), CommandPlace::main(instance))),
         GuestCommand::Named(name) => {
-            let found = commands.get(name).map(|it| {
+            let command_spec = commands.get(name).map(|it| {
                 (
                     it.argv.clone(),
                     CommandPlace::of(it.container.as_ref(), it.workdir.as_ref()),
                 )
             });
-            found.ok_or_else(|| {
-                let known = settings::list(commands.keys());
-                let message = format!("the image has no command `{name}`; it has {known}");
+            command_spec.ok_or_else(|| {
+                let command_names = settings::list(commands.keys());
+                let message = format!("the image has no command `{name}`; it has {command_names}");
                 refusal(GuestRefusalKind::Invalid, message)
             })
         }

@@ -37,8 +37,10 @@ impl CommandPlace {
     pub(crate) fn of_service(instance: &GuestInstance, name: &str) -> io::Result<Self> {
         let services = &instance.app.services;
         let service = services.get(name).ok_or_else(|| {
-            let known = settings::list(services.keys());
-            io::Error::other(format!("the image has no service `{name}`; it has {known}"))
+            let service_names = settings::list(services.keys());
+            io::Error::other(format!(
+                "the image has no service `{name}`; it has {service_names}"
+            ))
         })?;
         Ok(Self::of(service.container.as_ref(), None))
     }

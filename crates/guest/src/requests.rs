@@ -25,8 +25,8 @@ struct LimitSlot<'a>(&'a AtomicUsize);
 
 impl<'a> LimitSlot<'a> {
     fn take(count: &'a AtomicUsize, limit: usize, what: &str) -> Result<Self, GuestRefusal> {
-        let (taken, slot) = (count.fetch_add(1, Ordering::Relaxed), Self(count));
-        if taken >= limit {
+        let (previous_count, slot) = (count.fetch_add(1, Ordering::Relaxed), Self(count));
+        if previous_count >= limit {
             return Err(unavailable(format!(
                 "the instance already has {limit} {what}"
             )));

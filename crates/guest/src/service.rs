@@ -44,9 +44,9 @@ pub(crate) struct ServiceTally {
 
 impl ServiceTally {
     pub(crate) fn observe(&mut self, reading: GroupCounters) {
-        if let Some(known) = self.recent.iter_mut().find(|it| it.group == reading.group) {
-            known.cpu_micros = known.cpu_micros.max(reading.cpu_micros);
-            known.oom_kills = known.oom_kills.max(reading.oom_kills);
+        if let Some(recent_entry) = self.recent.iter_mut().find(|it| it.group == reading.group) {
+            recent_entry.cpu_micros = recent_entry.cpu_micros.max(reading.cpu_micros);
+            recent_entry.oom_kills = recent_entry.oom_kills.max(reading.oom_kills);
         } else {
             self.earlier = add(self.earlier, self.recent[0]);
             self.recent = [self.recent[1], reading];

@@ -31,8 +31,10 @@ pub(crate) fn selected<'a>(
 pub(crate) fn validate(app: &ImageApp, release: &GuestRelease) -> Result<(), String> {
     let mut services = release.services.iter().flatten();
     if let Some(name) = services.find(|name| !app.services.contains_key(*name)) {
-        let known = list(app.services.keys());
-        return Err(format!("the image has no service `{name}`; it has {known}"));
+        let service_names = list(app.services.keys());
+        return Err(format!(
+            "the image has no service `{name}`; it has {service_names}"
+        ));
     }
     for variable in &release.variables {
         validate_variable(&variable.name, &variable.value)?;

@@ -49,10 +49,10 @@ pub(crate) fn choose(
     metrics_port: Option<u16>,
 ) -> StandbyChoice {
     let choice = |is_final: bool, by_default: &dyn Fn(&StandbyCandidate) -> bool| {
-        let kept = services
+        let kept_services = services
             .iter()
             .filter(|it| it.declared.unwrap_or_else(|| by_default(it)));
-        let keep = kept.map(|it| it.name.clone()).collect();
+        let keep = kept_services.map(|it| it.name.clone()).collect();
         StandbyChoice { keep, is_final }
     };
     if ports.is_empty() || services.iter().any(|it| it.declared == Some(true)) {
@@ -107,23 +107,23 @@ impl ListeningSockets {
     }
 
     pub(crate) fn held_by(&self, machine: &GuestMachine, processes: &[u32]) -> ServiceSockets {
-        let mut held = ServiceSockets::default();
+        let mut sockets = ServiceSockets::default();
         for pid in processes {
             let program = machine
                 .read(&format!("/proc/{pid}/comm"))
                 .unwrap_or_default();
-            held.is_proxy |= PROXIES.contains(&program.trim());
+            sockets.is_proxy |= PROXIES.contains(&program.trim());
             let descriptors = fs::read_dir(machine.path(&format!("/proc/{pid}/fd")));
             for descriptor in descriptors.into_iter().flatten().flatten() {
                 let target = fs::read_link(descriptor.path()).unwrap_or_default();
                 match target.to_str().and_then(|target| self.0.get(target)) {
-                    Some(Some(port)) => drop(held.ports.insert(*port)),
-                    Some(None) => held.has_unix_socket = true,
+                    Some(Some(port)) => drop(sockets.ports.insert(*port)),
+                    Some(None) => sockets.has_unix_socket = true,
                     None => {}
                 }
             }
         }
-        held
+        sockets
     }
 }
 

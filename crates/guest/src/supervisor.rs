@@ -107,9 +107,9 @@ impl<'a> UnitSupervisor<'a> {
         }
         let (mode, mut services) = (state.mode, state.services.clone());
         drop(state);
-        let wanted = self.wanted(mode, &services);
+        let desired_services = self.wanted(mode, &services);
         for service in &mut services {
-            service.is_wanted = wanted.contains(&service.name);
+            service.is_wanted = desired_services.contains(&service.name);
             self.order(service)?;
         }
         let units: Vec<&str> = services.iter().map(|it| it.unit.as_str()).collect();
@@ -296,14 +296,14 @@ impl<'a> UnitSupervisor<'a> {
         let is_old = |line: &EvidenceLine| line.at_micros + CAUSE_WINDOW_MICROS < record.at_micros;
         let recent = lines.iter().filter(|line| !is_old(line));
         let recent = recent.map(|it| (it.priority, it.text.as_str()));
-        let kept = &lines[lines.len().saturating_sub(KEPT_LINES)..];
+        let last_lines = &lines[lines.len().saturating_sub(KEPT_LINES)..];
         GuestExit {
             at_micros: record.at_micros,
             end: record.end,
             result: if is_oom { "oom-kill" } else { &record.result }.to_owned(),
             // A killed process had no chance to say why.
             cause: journal_error_line(recent).filter(|_| !was_killed),
-            lines: kept.iter().map(|line| line.text.clone()).collect(),
+            lines: last_lines.iter().map(|line| line.text.clone()).collect(),
         }
     }
 

@@ -85,8 +85,8 @@ pub(crate) fn wait_until<'a, T>(
 
 /// Waits for at most `ms` for the given events, and returns those that occurred. A negative
 /// descriptor is ignored.
-pub(crate) fn poll<const N: usize>(wanted: [(RawFd, i16); N], ms: u64) -> [i16; N] {
-    let mut fds = wanted.map(|(fd, events)| libc::pollfd {
+pub(crate) fn poll<const N: usize>(descriptors: [(RawFd, i16); N], ms: u64) -> [i16; N] {
+    let mut fds = descriptors.map(|(fd, events)| libc::pollfd {
         fd,
         events,
         revents: 0,

@@ -235,8 +235,8 @@ impl PoolConnector {
         let Some(policy) = self.egress.as_ref().filter(|it| !it.allows(&destination)) else {
             return Ok(None);
         };
-        let found = tokio::net::lookup_host((destination.host.as_str(), port)).await;
-        let addresses: Vec<IpAddr> = found.into_iter().flatten().map(|it| it.ip()).collect();
+        let lookup = tokio::net::lookup_host((destination.host.as_str(), port)).await;
+        let addresses: Vec<IpAddr> = lookup.into_iter().flatten().map(|it| it.ip()).collect();
         match addresses
             .iter()
             .find_map(|address| policy.refuses(*address))

@@ -180,8 +180,8 @@ impl InstanceProbe<'_> {
     }
 
     fn first_host(&self) -> &str {
-        let named = self.options.host.as_deref().or(self.instance_name);
-        named.unwrap_or(DEFAULT_HOST)
+        let host_name = self.options.host.as_deref().or(self.instance_name);
+        host_name.unwrap_or(DEFAULT_HOST)
     }
 
     /// Runs the probe on an instance of which only the probed port can be reached.
@@ -290,15 +290,15 @@ impl InstanceProbe<'_> {
             let redirect = self.explain_redirect(&response, followed);
             format!(" instead of {}{redirect}", self.status)
         } else if let Some(text) = self.contains {
-            let found = match read_page(&mut response, Some(text), &mut page).await {
+            let has_text = match read_page(&mut response, Some(text), &mut page).await {
                 // Many servers end a page by closing the connection without TLS's close_notify.
                 Err(HttpError::Broken {
                     io_error: Some(io::ErrorKind::UnexpectedEof),
                     ..
                 }) if target.https => false,
-                found => found.map_err(|error| self.broken(host, error))?,
+                has_text => has_text.map_err(|error| self.broken(host, error))?,
             };
-            match (found, page.len() >= PAGE_MAX) {
+            match (has_text, page.len() >= PAGE_MAX) {
                 (true, _) => String::new(),
                 (false, true) => format!(" without the text {text:?} in its first MiB"),
                 (false, false) => format!(" without the text {text:?}"),

@@ -134,8 +134,8 @@ impl VerifiedClaims {
 
     /// The groups in these claims, and an explanation if the provider sends none.
     pub(crate) fn groups(&self, claims: &[String]) -> (Vec<String>, Option<String>) {
-        let found = claims.iter().filter_map(|claim| self.0.get(claim));
-        let mut groups: Vec<String> = found.flat_map(texts).collect();
+        let group_claims = claims.iter().filter_map(|claim| self.0.get(claim));
+        let mut groups: Vec<String> = group_claims.flat_map(texts).collect();
         groups.sort_unstable();
         groups.dedup();
         groups.truncate(GROUPS_MAX);
@@ -173,14 +173,14 @@ impl VerifiedClaims {
     /// The rejection message for a job, quoting its identifying claims. It does not reveal what
     /// other jobs may do.
     pub(crate) fn rejection_message(&self) -> String {
-        let said = TELLING.iter().filter_map(|name| {
+        let claim_texts = TELLING.iter().filter_map(|name| {
             let value = texts(self.0.get(*name)?);
             Some(format!("{name} = `{}`", value.join(", ")))
         });
-        let said: Vec<String> = said.collect();
+        let claim_texts: Vec<String> = claim_texts.collect();
         format!(
             "no rule under `[[workloads]]` of this farm admits this job: {}",
-            said.join(", ")
+            claim_texts.join(", ")
         )
     }
 }

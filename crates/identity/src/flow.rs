@@ -55,8 +55,8 @@ fn text(answer: &Value, name: &str) -> Option<String> {
 }
 
 fn seconds(answer: &Value, name: &str, default: u64) -> Duration {
-    let said = answer.get(name).and_then(Value::as_u64);
-    Duration::from_secs(said.unwrap_or(default))
+    let seconds = answer.get(name).and_then(Value::as_u64);
+    Duration::from_secs(seconds.unwrap_or(default))
 }
 
 /// Formats a provider's error response.

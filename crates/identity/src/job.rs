@@ -91,8 +91,8 @@ pub fn token(
     env: JobEnvLookup<'_>,
     choice: &JobIdentityChoice,
 ) -> Result<Option<Secret<String>>, IdentityError> {
-    let given = env("OAST_ID_TOKEN").filter(|_| choice.service_connection.is_none());
-    if let Some(token) = given.filter(|token| !token.trim().is_empty()) {
+    let env_token = env("OAST_ID_TOKEN").filter(|_| choice.service_connection.is_none());
+    if let Some(token) = env_token.filter(|token| !token.trim().is_empty()) {
         return Ok(Some(Secret::new(token.trim().to_owned())));
     }
     let Some(question) = token_request(env, choice) else {

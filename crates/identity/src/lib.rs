@@ -277,8 +277,8 @@ impl OidcConfig {
 
 impl WorkloadConfig {
     fn matches_claims(&self, claims: &VerifiedClaims) -> bool {
-        let mut wanted = self.claims.iter();
-        wanted.all(|(name, pattern)| claims.has(name, pattern))
+        let mut required_claims = self.claims.iter();
+        required_claims.all(|(name, pattern)| claims.has(name, pattern))
     }
 
     fn admit(&self, claims: &VerifiedClaims) -> Result<AdmittedIdentity, IdentityError> {

@@ -104,24 +104,24 @@ impl OidcProvider {
 
     /// The provider's discovery document, fetched once and cached.
     pub(crate) fn discovery_document(&self) -> Result<DiscoveryDocument, IdentityError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        self.discover(&mut known).cloned()
+        let mut cache = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        self.discover(&mut cache).cloned()
     }
 
     fn discover<'k>(
         &self,
-        known: &'k mut ProviderCache,
+        cache: &'k mut ProviderCache,
     ) -> Result<&'k DiscoveryDocument, IdentityError> {
-        if known.description.is_none() {
+        if cache.description.is_none() {
             let place = format!("{}{DESCRIPTION}", self.issuer.trim_end_matches('/'));
-            let found: DiscoveryDocument = self.get(&place)?;
-            if found.issuer != self.issuer {
-                return Err(self.unreachable(issuer_mismatch(&place, &found.issuer)));
+            let document: DiscoveryDocument = self.get(&place)?;
+            if document.issuer != self.issuer {
+                return Err(self.unreachable(issuer_mismatch(&place, &document.issuer)));
             }
-            known.description = Some(found);
+            cache.description = Some(document);
         }
         let missing = || self.unreachable("it has no discovery document");
-        known.description.as_ref().ok_or_else(missing)
+        cache.description.as_ref().ok_or_else(missing)
     }
 
     /// Verifies that a token comes from this provider, is intended for us and is currently valid.
@@ -170,37 +170,37 @@ impl OidcProvider {
 
     /// The provider's keys with this key ID, or all keys if the token has no key ID.
     fn keys(&self, name: Option<&str>, now: Duration) -> Result<Vec<Jwk>, IdentityError> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let named = |keys: &[Jwk]| {
+        let mut cache = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let matching_keys = |keys: &[Jwk]| {
             let fits = |key: &&Jwk| name.is_none() || key.common.key_id.as_deref() == name;
             keys.iter().filter(fits).cloned().collect::<Vec<Jwk>>()
         };
-        let found = named(&known.keys);
-        let age = known.asked_at.map(|then| now.saturating_sub(then));
-        let enough = if found.is_empty() {
+        let cached_keys = matching_keys(&cache.keys);
+        let age = cache.asked_at.map(|then| now.saturating_sub(then));
+        let enough = if cached_keys.is_empty() {
             ASK_EVERY
         } else {
             KEYS_FOR
         };
         if age.is_some_and(|age| age < enough) {
-            return Ok(found);
+            return Ok(cached_keys);
         }
-        known.asked_at = Some(now);
-        let asked = self.discover(&mut known).map(|of| of.jwks_uri.clone());
-        let asked = asked.and_then(|place| self.get::<KeySet>(&place));
-        match asked {
+        cache.asked_at = Some(now);
+        let fetch_result = self.discover(&mut cache).map(|of| of.jwks_uri.clone());
+        let fetch_result = fetch_result.and_then(|place| self.get::<KeySet>(&place));
+        match fetch_result {
             Ok(set) => {
                 // Skip keys of unknown types.
                 let keys = set.keys.into_iter();
-                known.keys = keys
+                cache.keys = keys
                     .filter_map(|key| serde_json::from_value(key).ok())
                     .collect();
-                Ok(named(&known.keys))
+                Ok(matching_keys(&cache.keys))
             }
             // Stale keys are better than rejecting every sign-in.
-            Err(_) if !found.is_empty() => Ok(found),
+            Err(_) if !cached_keys.is_empty() => Ok(cached_keys),
             Err(err) => {
-                known.asked_at = None;
+                cache.asked_at = None;
                 Err(err)
             }
         }

@@ -74,7 +74,7 @@ impl OidcConfig {
             ledger.settles_listed_kinds() && settled.is_none_or(|kinds| !kinds.contains_key(entry))
         };
         let open = self.bare_entries().filter(|(_, entry, _)| is_open(entry));
-        let found = open.filter_map(|(_, entry, _)| {
+        let matches = open.filter_map(|(_, entry, _)| {
             let [usual, other] = kinds_by_form(entry);
             let is_usual = is_named(person, usual, entry) || ledger.knows_listed(usual, entry);
             let kind = match is_usual {
@@ -83,7 +83,7 @@ impl OidcConfig {
             };
             Some((entry.clone(), kind))
         });
-        found.collect()
+        matches.collect()
     }
 
     /// A user's farm-wide role. Up to `before_upgrade`, entries without a prefix still match users
@@ -124,12 +124,12 @@ impl OidcConfig {
                 && lists(entry, person, kinds, true)
                 && !lists(entry, person, kinds, false)
         })?;
-        let (is, meant) = match kind_of(entry, kinds) {
+        let (is, other_prefix) = match kind_of(entry, kinds) {
             ListedKind::User => ("user", GROUP),
             ListedKind::Group => ("group", USER),
         };
         Some(format!(
-            "`{entry}` in `sign_in.{key}` means a {is}; otherwise an administrator must write `{meant}{entry}`"
+            "`{entry}` in `sign_in.{key}` means a {is}; otherwise an administrator must write `{other_prefix}{entry}`"
         ))
     }
 }

@@ -45,14 +45,14 @@ impl CloudApi {
     }
 
     async fn find(&self, set: &str, id: &str) -> Result<LocalInstanceView, CloudError> {
-        let found = self
+        let instance = self
             .cloud
             .set(set)
             .await?
             .instances
             .into_iter()
             .find(|i| i.record.id == id);
-        found.ok_or_else(|| CloudError::NotFound(format!("instance {id} of set {set}")))
+        instance.ok_or_else(|| CloudError::NotFound(format!("instance {id} of set {set}")))
     }
 }
 
@@ -70,11 +70,11 @@ impl TokenGuard {
 
 impl tonic::service::Interceptor for TokenGuard {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let given = request
+        let authorization = request
             .metadata()
             .get("authorization")
             .and_then(|v| v.to_str().ok());
-        match given.and_then(|v| v.strip_prefix("Bearer ")) {
+        match authorization.and_then(|v| v.strip_prefix("Bearer ")) {
             Some(token) if self.0.matches(token.as_bytes()) => Ok(request),
             Some(_) => Err(Status::unauthenticated(
                 "the bearer token is not valid for this cloud",
@@ -133,10 +133,10 @@ impl LocalCloud for CloudApi {
     ) -> Result<Response<wire::ListSetsResponse>, Status> {
         let fleet = request.into_inner().fleet;
         let views = self.cloud.sets().await.map_err(status::of)?;
-        let wanted = views
+        let selected_sets = views
             .iter()
             .filter(|v| fleet.is_empty() || v.spec.fleet == fleet);
-        let sets = wanted.map(convert::state).collect();
+        let sets = selected_sets.map(convert::state).collect();
         Ok(Response::new(wire::ListSetsResponse { sets }))
     }
 
@@ -287,10 +287,10 @@ impl LocalCloud for CloudApi {
         let states = WatchStream::from_changes(views).map(|view| Ok(convert::state(&view)));
         // The channel closes when the set is deleted, or when the cloud stops and the transport
         // closes anyway.
-        let gone = futures_util::stream::once(async move {
+        let not_found_stream = futures_util::stream::once(async move {
             Err(status::of(CloudError::NotFound(format!("set {set}"))))
         });
-        Ok(Response::new(Box::pin(states.chain(gone))))
+        Ok(Response::new(Box::pin(states.chain(not_found_stream))))
     }
 
     async fn examine_set(
@@ -299,8 +299,9 @@ impl LocalCloud for CloudApi {
     ) -> Result<Response<wire::ExamineSetResponse>, Status> {
         let spec = convert::set_spec(request.into_inner().spec);
         let spec = spec.map_err(|err| status::of(err.into()))?;
-        let found = self.cloud.examine(&spec).into_iter();
-        let obstacles = found.map(|SetObstacle { problem, fix }| wire::Obstacle { problem, fix });
+        let findings = self.cloud.examine(&spec).into_iter();
+        let obstacles =
+            findings.map(|SetObstacle { problem, fix }| wire::Obstacle { problem, fix });
         let obstacles = obstacles.collect();
         Ok(Response::new(wire::ExamineSetResponse { obstacles }))
     }

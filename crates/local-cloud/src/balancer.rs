@@ -353,7 +353,7 @@ async fn pump(
     clock: &dyn Clock,
 ) -> RelayEnd {
     let moved = RelayActivity::default();
-    let ended = {
+    let outcome = {
         let (mut from_client, mut to_client) = client.split();
         let (mut from_server, mut to_server) = server.split();
         let up = async {
@@ -380,18 +380,18 @@ async fn pump(
         tokio::select! {
             // Check completion first, so that a connection that just ended is not counted as cut.
             biased;
-            ended = both => match ended {
+            outcome = both => match outcome {
                 Ok(_) => RelayEnd::Closed,
-                Err(ended) => ended,
+                Err(outcome) => outcome,
             },
             () = quiet_after(cut, &moved, clock) => RelayEnd::Cut,
         }
     };
-    if matches!(ended, RelayEnd::ServerBroke) {
+    if matches!(outcome, RelayEnd::ServerBroke) {
         // The response may be truncated, and an orderly close would hide that from the client.
         reset(&client);
     }
-    ended
+    outcome
 }
 
 enum RelaySide {

@@ -245,8 +245,8 @@ impl CloudHandle {
     /// # Errors
     /// It does not exist, or the cloud is stopping.
     pub async fn set(&self, name: &str) -> Result<SetView, CloudError> {
-        let found = self.sets().await?.into_iter().find(|s| s.spec.name == name);
-        found.ok_or_else(|| CloudError::NotFound(format!("set {name}")))
+        let set_view = self.sets().await?.into_iter().find(|s| s.spec.name == name);
+        set_view.ok_or_else(|| CloudError::NotFound(format!("set {name}")))
     }
 
     /// A watch channel that holds the newest view of a set and closes when the set is deleted.
@@ -308,12 +308,12 @@ impl CloudContext {
         write: impl FnOnce(&CloudStore) -> Result<(), CloudStoreError> + Send + 'static,
     ) -> Result<(), CloudError> {
         let store = self.store.clone();
-        let done = self
+        let result = self
             .tasks
             .blocking("save record", move || write(&store))
             .await;
         // A panic in the write is a bug that was logged; nothing is known to be durable.
-        Ok(done.map_err(|_| CloudError::Stopping)??)
+        Ok(result.map_err(|_| CloudError::Stopping)??)
     }
 }
 
@@ -467,9 +467,9 @@ impl LocalCloud {
                 let _ = answer.send(Ok(self.sets.values().map(CloudSet::view).collect()));
             }
             CloudEvent::Watch { set, answer } => {
-                let found = self.sets.get(&set).map(CloudSet::subscribe);
-                let _ =
-                    answer.send(found.ok_or_else(|| CloudError::NotFound(format!("set {set}"))));
+                let subscription = self.sets.get(&set).map(CloudSet::subscribe);
+                let _ = answer
+                    .send(subscription.ok_or_else(|| CloudError::NotFound(format!("set {set}"))));
             }
         }
     }

@@ -58,21 +58,21 @@ pub fn obstacles(
     spec: &LocalSetSpec,
     memory_problem: Option<&str>,
 ) -> Vec<SetObstacle> {
-    let mut found = Vec::new();
-    found.extend(
+    let mut obstacles = Vec::new();
+    obstacles.extend(
         spec.listen
             .and_then(|address| of_listener(permits, address)),
     );
     for (port, target) in &spec.connect {
-        found.extend(of_connection(permits, spec, *port, target));
+        obstacles.extend(of_connection(permits, spec, *port, target));
     }
     if let (Some(_), Some(cause)) = (spec.memory, memory_problem) {
-        found.push(SetObstacle {
+        obstacles.push(SetObstacle {
             problem: format!("the local cloud cannot limit memory: {cause}"),
             fix: "remove `local.memory`, or run the local cloud as root or, with cgroup v2, under its systemd unit".to_owned(),
         });
     }
-    found
+    obstacles
 }
 
 #[cfg(test)]

@@ -140,8 +140,8 @@ impl SandboxRuntime {
             );
         }
         remove_tree(&folder).map_err(|err| BootError::system(format!("empty {folder}"), err))?;
-        let made = std::fs::create_dir_all(&folder);
-        made.map_err(|err| BootError::system(format!("make {folder}"), err))?;
+        let create_result = std::fs::create_dir_all(&folder);
+        create_result.map_err(|err| BootError::system(format!("make {folder}"), err))?;
         let init_problem = match (boot, &groups) {
             (BootPolicy::Units, _) => Some(
                 "the local cloud is configured with `boot = \"units\"`; set `boot = \"auto\"`"

@@ -175,19 +175,19 @@ fn load(tree: &ImageTree, name: &str) -> Result<Option<UnitFile>, String> {
 
 /// Texts of the drop-ins in the order of their file names, each name once.
 fn dropins(tree: &ImageTree, names: &[&str]) -> Vec<String> {
-    let mut found = std::collections::BTreeMap::new();
+    let mut dropins = std::collections::BTreeMap::new();
     for folder in FOLDERS.iter().rev() {
         for name in names.iter().rev() {
             let folder = format!("{folder}/{name}.d");
             for file in tree.list(&folder) {
                 if file.ends_with(".conf") {
                     let text = tree.read(&format!("{folder}/{file}")).unwrap_or_default();
-                    found.insert(file, text);
+                    dropins.insert(file, text);
                 }
             }
         }
     }
-    found.into_values().collect()
+    dropins.into_values().collect()
 }
 
 /// Sorts the services by their `After=` relations, and otherwise by name. A cycle is broken at its

@@ -75,8 +75,8 @@ impl DemandMemory {
         let fleet = input.fleet;
         let policy = fleet.spec.scale.as_deref().filter(|_| !fleet.deleting)?;
         let size = fleet.total();
-        let seen = match usable_observation(input) {
-            Ok(seen) => seen,
+        let observation = match usable_observation(input) {
+            Ok(observation) => observation,
             Err(why) => {
                 self.peaks.clear();
                 let outlook = ScalingOutlook {
@@ -89,32 +89,32 @@ impl DemandMemory {
                 });
             }
         };
-        let demand = FleetDemand::of(fleet, policy, seen, input.wall);
+        let demand = FleetDemand::of(fleet, policy, observation, input.wall);
         let most = fleet.spec.size_bounds().1;
-        let wanted = demand.size.min(most);
+        let desired_size = demand.size.min(most);
         let hold = match fleet.active {
-            Some(_) if wanted < size => Some("no scale-in during a rollout".to_owned()),
+            Some(_) if desired_size < size => Some("no scale-in during a rollout".to_owned()),
             _ => demand.gap.clone(),
         };
         if hold.is_some() || self.peaks.is_empty() {
             self.remember(input.now, size, &demand.cause, policy);
         }
-        self.remember(input.now, wanted, &demand.cause, policy);
+        self.remember(input.now, desired_size, &demand.cause, policy);
         let peak = self.peaks.front().expect("a demand was just remembered");
         let allowed = size.saturating_add(input.team_room.unwrap_or(u32::MAX));
-        let (goal, cause) = match wanted > size {
-            true => (wanted.min(allowed), &demand.cause),
+        let (goal, cause) = match desired_size > size {
+            true => (desired_size.min(allowed), &demand.cause),
             false => (peak.size.min(size), &peak.cause),
         };
-        let spread = spread::resize(&fleet.spec, seen, goal);
+        let spread = spread::resize(&fleet.spec, observation, goal);
         let detail = match (spread.obstacle, hold) {
             (Some(obstacle), _) => Some(obstacle),
-            _ if wanted > allowed => Some(format!(
+            _ if desired_size > allowed => Some(format!(
                 "limited to {allowed} by the team's `quota.instances`"
             )),
             _ if demand.size > most => Some(format!("limited by `maxCount` to {most}")),
-            (None, Some(hold)) if wanted <= size => Some(format!("holding the size: {hold}")),
-            _ if wanted < size => self.next_scale_in(size, policy),
+            (None, Some(hold)) if desired_size <= size => Some(format!("holding the size: {hold}")),
+            _ if desired_size < size => self.next_scale_in(size, policy),
             _ => None,
         };
         let reason = match (detail, &demand.cause, &demand.gap) {

@@ -127,9 +127,9 @@ impl TokenBucket {
 
     fn fill(&mut self, now: u64) {
         self.later.retain(|at| *at > now);
-        let gone = between(self.at, now).min(LONG);
+        let elapsed = between(self.at, now).min(LONG);
         let later = i64::try_from(self.later.len()).unwrap_or(i64::MAX);
-        let filled = self.level + gone * self.per_minute * self.share(now) / WHOLE;
+        let filled = self.level + elapsed * self.per_minute * self.share(now) / WHOLE;
         // If the capacity has dropped below the level, keep the excess.
         let brim = (self.brim - later * TOKEN).max(self.level);
         self.line = (self.line - (filled - self.level)).max(0);
@@ -270,18 +270,18 @@ impl CallBudget {
 
     /// Corrects a bucket from the cloud's feedback. It can only lower the count: other clients may
     /// share the bucket, while a higher count may just omit calls in flight.
-    pub fn apply_feedback(&mut self, heard: &LimitFeedback, now: u64) {
-        let bucket = self.bucket(&heard.limit, now);
-        if let Some(left) = heard.left {
+    pub fn apply_feedback(&mut self, feedback: &LimitFeedback, now: u64) {
+        let bucket = self.bucket(&feedback.limit, now);
+        if let Some(left) = feedback.left {
             let later = i64::try_from(bucket.later.len()).unwrap_or(i64::MAX);
             bucket.level = bucket.level.min((i64::from(left) - later) * TOKEN);
         }
-        if heard.closed_ms > 0 {
-            let closed = i64::try_from(heard.closed_ms).unwrap_or(i64::MAX);
+        if feedback.closed_ms > 0 {
+            let closed = i64::try_from(feedback.closed_ms).unwrap_or(i64::MAX);
             let open = TOKEN - closed.min(LONG) * bucket.per_minute;
             bucket.level = bucket.level.min(open);
         }
-        if heard.crowded {
+        if feedback.crowded {
             bucket.halve_share(now);
         }
     }

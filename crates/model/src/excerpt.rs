@@ -117,12 +117,12 @@ pub fn excerpt(lines: &[String], most: usize) -> Vec<String> {
     let traceback = (from..to).rfind(|position| is_traceback(&lines[*position]));
     let exception = traceback.and_then(|header| exception_after(lines, header));
     let exception = exception.filter(|position| (to..rest).contains(position));
-    let kept = usize::from(exception.is_some());
-    let mut shown = lines[from..to - kept].to_vec();
-    shown.push(format!("{OMISSION}{} more lines ...]", rest - to));
-    shown.extend(exception.map(|position| lines[position].clone()));
-    shown.extend_from_slice(&lines[rest..]);
-    shown
+    let reserved_lines = usize::from(exception.is_some());
+    let mut excerpt_lines = lines[from..to - reserved_lines].to_vec();
+    excerpt_lines.push(format!("{OMISSION}{} more lines ...]", rest - to));
+    excerpt_lines.extend(exception.map(|position| lines[position].clone()));
+    excerpt_lines.extend_from_slice(&lines[rest..]);
+    excerpt_lines
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ pub fn parse_keystrokes(text: &str) -> Result<Vec<KeyAction>, String> {
 
 fn special_of(word: &str) -> Result<Option<KeyAction>, String> {
     let lower = word.to_ascii_lowercase();
-    let named = |name: &str| {
+    let key_by_name = |name: &str| {
         let special = SPECIAL.iter().find(|(known, _)| *known == name);
         let letter = || {
             let mut letters = name.chars();
@@ -151,10 +151,10 @@ fn special_of(word: &str) -> Result<Option<KeyAction>, String> {
             length => pause(length)?.map(KeyAction::Wait),
         });
     }
-    if let Some(name) = lower.strip_suffix("on").and_then(named) {
+    if let Some(name) = lower.strip_suffix("on").and_then(key_by_name) {
         return Ok(Some(KeyAction::Hold(name)));
     }
-    if let Some(name) = lower.strip_suffix("off").and_then(named) {
+    if let Some(name) = lower.strip_suffix("off").and_then(key_by_name) {
         return Ok(Some(KeyAction::Release(name)));
     }
     let special = SPECIAL.iter().find(|(known, _)| *known == lower);

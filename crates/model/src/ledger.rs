@@ -541,10 +541,10 @@ impl Ledger {
             self.known = derived::DerivedIndexes::of(self);
         }
         self.evict_expired_requests(cx.now);
-        let asked = request::RequestFingerprint::of(self, &request);
-        let before = asked
+        let fingerprint = request::RequestFingerprint::of(self, &request);
+        let before = fingerprint
             .as_ref()
-            .and_then(|asked| self.stored_result(asked, cx.now));
+            .and_then(|fingerprint| self.stored_result(fingerprint, cx.now));
         let result = before.unwrap_or_else(|| {
             let settings = metering::MeterSettings::of(self);
             let result = self.apply_new(&cx, request);
@@ -552,8 +552,8 @@ impl Ledger {
                 self.fill_outbox(&cx);
                 metering::follow(self, &cx, settings);
             }
-            if let Some(asked) = asked {
-                self.store_result(&cx, asked, &result);
+            if let Some(fingerprint) = fingerprint {
+                self.store_result(&cx, fingerprint, &result);
             }
             result
         });
@@ -682,12 +682,12 @@ impl Ledger {
     pub fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), LedgerLoadError> {
         let tag = key.first().copied();
         let mut digest = self.digest;
-        let mut known = None;
+        let mut load_result = None;
         each_table!(self, table => if Some(table.tag()) == tag {
-            known = Some(table.load(&mut digest, key, value));
+            load_result = Some(table.load(&mut digest, key, value));
         });
         self.digest = digest;
-        match (known, tag) {
+        match (load_result, tag) {
             (Some(loaded), Some(tag)) => {
                 loaded.map_err(|err| LedgerLoadError::Record { tag, err })?;
             }
@@ -862,8 +862,9 @@ impl Ledger {
     /// simulations.
     pub fn indexes_are_consistent(&self) -> bool {
         let live = self.index.settled();
-        let known = !self.known.is_built() || self.known == derived::DerivedIndexes::of(self);
-        known && live == TaskIndex::of(self, live.watermark())
+        let is_derived_current =
+            !self.known.is_built() || self.known == derived::DerivedIndexes::of(self);
+        is_derived_current && live == TaskIndex::of(self, live.watermark())
     }
 
     /// History counts by team.

@@ -126,16 +126,16 @@ impl TeamMeter {
 
     /// Counts the holdings up to `now`. A clock that was set back counts no time twice.
     pub(crate) fn advance(&mut self, now: Timestamp) {
-        let (from, held) = (self.counted_until, self.holdings);
+        let (from, holdings) = (self.counted_until, self.holdings);
         self.counted_until = from.max(now);
-        if held == TeamHoldings::default() {
+        if holdings == TeamHoldings::default() {
             return;
         }
         self.spread(from, self.counted_until, |usage, ms| {
-            let more = ms.saturating_mul(u64::from(held.instances));
+            let more = ms.saturating_mul(u64::from(holdings.instances));
             usage.instance_ms = usage.instance_ms.saturating_add(more);
-            usage.stored_bytes = usage.stored_bytes.max(held.stored_bytes);
-            usage.gallery_versions = usage.gallery_versions.max(held.gallery_versions);
+            usage.stored_bytes = usage.stored_bytes.max(holdings.stored_bytes);
+            usage.gallery_versions = usage.gallery_versions.max(holdings.gallery_versions);
         });
     }
 

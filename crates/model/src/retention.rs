@@ -180,19 +180,21 @@ pub fn old_audits(
     now: Timestamp,
 ) -> Option<Command> {
     let head = ledger.farm().audit?;
-    let kept = records.iter().filter(|record| record.id > head.removed);
-    let kept: Vec<&AuditCandidate> = kept.collect();
+    let stored_records = records.iter().filter(|record| record.id > head.removed);
+    let stored_records: Vec<&AuditCandidate> = stored_records.collect();
     let is_old = |record: &&AuditCandidate| {
         let age = now.since(record.at);
         let is_held = ledger.is_held_for_export(record.number, AUDIT, age);
         record.id < head.sealed && age > DAY * days && !is_held
     };
-    let old = kept.partition_point(is_old);
-    let signed = kept[..old].iter().rposition(|record| record.signs)?;
-    let gone = &kept[..(signed + 1).min(PRUNE_MAX)];
+    let old = stored_records.partition_point(is_old);
+    let signed = stored_records[..old]
+        .iter()
+        .rposition(|record| record.signs)?;
+    let expired_records = &stored_records[..(signed + 1).min(PRUNE_MAX)];
     Some(Command::TrimAudit {
-        records: gone.iter().map(|record| record.number).collect(),
-        last: gone.last()?.id,
+        records: expired_records.iter().map(|record| record.number).collect(),
+        last: expired_records.last()?.id,
     })
 }
 

@@ -131,7 +131,7 @@ impl SchedulableWorker {
 
     /// Whether its name, region and labels meet a placement.
     pub fn meets(&self, rule: &PlacementRule) -> bool {
-        let has = |wanted: &str| self.labels().any(|label| label == wanted);
+        let has = |requirement: &str| self.labels().any(|label| label == requirement);
         rule.allows_region(&self.region)
             && rule.allows_worker(self.worker.as_str())
             && rule.labels().all(has)

@@ -157,8 +157,8 @@ impl PlacementRule {
             return self;
         };
         if !placement.regions.is_empty() {
-            let wanted = placement.regions.iter();
-            let common = wanted.filter(|region| self.allows_region(region.as_str()));
+            let regions = placement.regions.iter();
+            let common = regions.filter(|region| self.allows_region(region.as_str()));
             self.regions = Some(common.cloned().collect());
         }
         self.labels.extend(placement.labels.iter().cloned());

@@ -84,8 +84,9 @@ impl SpanData<'_> {
 }
 
 fn attributes(about: &[(&str, &str)]) -> Value {
-    let said = about.iter().filter(|(_, value)| !value.is_empty());
-    said.map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
+    let present_fields = about.iter().filter(|(_, value)| !value.is_empty());
+    present_fields
+        .map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
         .collect()
 }
 

@@ -80,8 +80,8 @@ impl LogSpool {
         let refused = folder.join(REFUSED);
         std::fs::create_dir_all(&refused).map_err(failed("make", &refused))?;
         let mut files = SpoolFiles::default();
-        let listed = std::fs::read_dir(folder).map_err(failed("list", folder))?;
-        for entry in listed {
+        let entries = std::fs::read_dir(folder).map_err(failed("list", folder))?;
+        for entry in entries {
             let entry = entry.map_err(failed("list", folder))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let Some((number, _)) = name.split_once('.').filter(|_| name.ends_with(SUFFIX)) else {
@@ -146,10 +146,15 @@ impl LogSpool {
         self.keep(AUDITED, &self.audited, record).await
     }
 
-    async fn keep(&self, name: &str, known: &AtomicU64, value: u64) -> Result<(), SpoolError> {
-        if value != known.load(Ordering::Relaxed) {
+    async fn keep(
+        &self,
+        name: &str,
+        saved_value: &AtomicU64,
+        value: u64,
+    ) -> Result<(), SpoolError> {
+        if value != saved_value.load(Ordering::Relaxed) {
             self.write(name, value.to_string().as_bytes()).await?;
-            known.store(value, Ordering::Relaxed);
+            saved_value.store(value, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -181,14 +186,14 @@ impl LogSpool {
 
     async fn write(&self, name: &str, bytes: &[u8]) -> Result<(), SpoolError> {
         let (half, whole) = (self.folder.join("new"), self.folder.join(name));
-        let written = async {
+        let write_task = async {
             let mut file = fs::File::create(&half).await?;
             file.write_all(bytes).await?;
             file.sync_all().await?;
             fs::rename(&half, &whole).await?;
             fs::File::open(&self.folder).await?.sync_all().await
         };
-        written.await.map_err(|err| SpoolError {
+        write_task.await.map_err(|err| SpoolError {
             doing: "write",
             path: whole.clone(),
             err,
@@ -244,8 +249,8 @@ impl LogSpool {
         let moved = async {
             fs::rename(&path, refused.join(&waiting.name)).await?;
             let mut names = Vec::new();
-            let mut listed = fs::read_dir(&refused).await?;
-            while let Some(entry) = listed.next_entry().await? {
+            let mut entries = fs::read_dir(&refused).await?;
+            while let Some(entry) = entries.next_entry().await? {
                 names.push(entry.path());
             }
             names.sort();

@@ -64,18 +64,18 @@ const NAMES: [&str; 19] = [
 ];
 
 /// Expands a template string. A string without `{{` is returned unchanged.
-pub fn fill(text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
+pub fn fill(text: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
     if !text.contains("{{") {
         return Ok(HclValue::from(text));
     }
     let mut pieces: Vec<DeferredPiece> = Vec::new();
-    let mut done = String::new();
+    let mut output = String::new();
     let mut rest = text;
     while let Some(open) = rest.find("{{") {
         let inner = &rest[open + 2..];
         let before = &rest[..open];
         let trim_left = inner.starts_with("- ");
-        done.push_str(if trim_left { before.trim_end() } else { before });
+        output.push_str(if trim_left { before.trim_end() } else { before });
         let inner = if trim_left { &inner[1..] } else { inner };
         let Some(close) = end_of(inner) else {
             return Err("`}}` is missing after `{{`".to_owned());
@@ -90,32 +90,32 @@ pub fn fill(text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
         if action.starts_with("/*") {
             continue;
         }
-        if known.leaves_fields && action.starts_with('.') {
-            let _ = write!(done, "{{{{ {action} }}}}");
+        if context.leaves_fields && action.starts_with('.') {
+            let _ = write!(output, "{{{{ {action} }}}}");
             continue;
         }
-        match pipeline(action, known)? {
+        match pipeline(action, context)? {
             HclValue::Later(later) => {
-                if !done.is_empty() {
-                    pieces.push(DeferredPiece::Text(std::mem::take(&mut done)));
+                if !output.is_empty() {
+                    pieces.push(DeferredPiece::Text(std::mem::take(&mut output)));
                 }
                 pieces.extend(later.pieces);
             }
             value => match value.to_text() {
-                Some(text) => done.push_str(&text),
+                Some(text) => output.push_str(&text),
                 None => return Err(format!("`{{{{{action}}}}}` is {}", value.kind())),
             },
         }
-        if done.len() > functions::TEXT_MAX {
+        if output.len() > functions::TEXT_MAX {
             return Err("the result is too long".to_owned());
         }
     }
-    done.push_str(rest);
+    output.push_str(rest);
     if pieces.is_empty() {
-        return Ok(HclValue::Text(done));
+        return Ok(HclValue::Text(output));
     }
-    if !done.is_empty() {
-        pieces.push(DeferredPiece::Text(done));
+    if !output.is_empty() {
+        pieces.push(DeferredPiece::Text(output));
     }
     Ok(HclValue::Later(DeferredValue { pieces }))
 }
@@ -188,7 +188,7 @@ fn words(action: &str) -> Result<Vec<ActionWord>, String> {
 }
 
 /// `user "x" | upper`: the result of each part is the last argument of the next.
-fn pipeline(action: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
+fn pipeline(action: &str, context: ActionContext<'_>) -> Result<HclValue, String> {
     let words = words(action)?;
     let mut carried: Option<HclValue> = None;
     for part in words.split(|word| *word == ActionWord::Pipe) {
@@ -199,7 +199,7 @@ fn pipeline(action: &str, known: ActionContext<'_>) -> Result<HclValue, String> 
         for argument in arguments {
             values.push(match argument {
                 ActionWord::Text(text) => HclValue::from(text.as_str()),
-                ActionWord::Bare(bare) if bare.starts_with('.') => field(bare, known)?,
+                ActionWord::Bare(bare) if bare.starts_with('.') => field(bare, context)?,
                 ActionWord::Bare(bare) => match crate::value::HclNumber::parse(bare) {
                     Some(number) => HclValue::Number(number),
                     None => return Err(format!("`{bare}` is not allowed here")),
@@ -211,19 +211,19 @@ fn pipeline(action: &str, known: ActionContext<'_>) -> Result<HclValue, String> 
         carried = Some(match first {
             ActionWord::Text(text) if values.is_empty() => HclValue::from(text.as_str()),
             ActionWord::Bare(name) if name.starts_with('.') && values.is_empty() => {
-                field(name, known)?
+                field(name, context)?
             }
-            ActionWord::Bare(name) => call(name, &values, known)?,
+            ActionWord::Bare(name) => call(name, &values, context)?,
             _ => return Err(format!("`{{{{{action}}}}}` cannot be parsed")),
         });
     }
     carried.ok_or_else(|| "`{{}}` is empty".to_owned())
 }
 
-fn field(written: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
-    let name = written.trim_start_matches('.');
-    let found = known.fields.iter().find(|(field, _)| *field == name);
-    if let Some((_, value)) = found {
+fn field(field_text: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
+    let name = field_text.trim_start_matches('.');
+    let entry = known.fields.iter().find(|(field, _)| *field == name);
+    if let Some((_, value)) = entry {
         return Ok(HclValue::from(*value));
     }
     let fields: Vec<String> = known
@@ -236,11 +236,11 @@ fn field(written: &str, known: ActionContext<'_>) -> Result<HclValue, String> {
         fields => format!("only {} can be used here", fields.join(", ")),
     };
     Err(format!(
-        "`{{{{ {written} }}}}` is unknown: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
+        "`{{{{ {field_text} }}}}` is unknown: {known}; write `{{{{ \"{{{{\" }}}}` for braces meant for another program"
     ))
 }
 
-fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<HclValue, String> {
+fn call(name: &str, values: &[HclValue], context: ActionContext<'_>) -> Result<HclValue, String> {
     if let Some(later) = values.iter().find_map(HclValue::find_deferred) {
         return Ok(HclValue::Later(later.derived()));
     }
@@ -248,20 +248,20 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
         let text = values.get(at).and_then(HclValue::to_text);
         text.ok_or_else(|| format!("`{name}` needs another string argument"))
     };
-    let now = known.around.now;
+    let now = context.around.now;
     let changed =
-        |function: &str, values: &[HclValue]| functions::call(function, values, known.around);
+        |function: &str, values: &[HclValue]| functions::call(function, values, context.around);
     match name {
-        "user" => match known.variables {
+        "user" => match context.variables {
             Some(variables) => {
                 let name = text(0)?;
                 let value = variables(&name);
                 let value = value.ok_or_else(|| format!("no variable `{name}` is declared"))?;
                 match &value {
-                    HclValue::Text(text) if text.contains("{{") && !known.leaves_fields => {
+                    HclValue::Text(text) if text.contains("{{") && !context.leaves_fields => {
                         let inner = ActionContext {
                             variables: None,
-                            ..known
+                            ..context
                         };
                         fill(text, inner)
                     }
@@ -270,11 +270,11 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
             }
             None => Err("`user` is for JSON templates; write `${var.NAME}`".to_owned()),
         },
-        "env" => match known.environment {
+        "env" => match context.environment {
             Some(environment) => Ok(HclValue::Text(environment(&text(0)?))),
             None => Err("`env` is allowed only in `variables`".to_owned()),
         },
-        "build_name" | "build_type" => match known.build {
+        "build_name" | "build_type" => match context.build {
             Some((build, kind)) => Ok(HclValue::from(if name == "build_name" {
                 build
             } else {
@@ -285,7 +285,8 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
         "build" => {
             let name = text(0)?;
             let unknown = DeferredReference::Machine(format!("build.{name}"));
-            Ok(field(&name, known).unwrap_or_else(|_| HclValue::Later(DeferredValue::of(unknown))))
+            Ok(field(&name, context)
+                .unwrap_or_else(|_| HclValue::Later(DeferredValue::of(unknown))))
         }
         "timestamp" => Ok(HclValue::from(now.as_second())),
         "isotime" => match values {
@@ -311,7 +312,7 @@ fn call(name: &str, values: &[HclValue], known: ActionContext<'_>) -> Result<Hcl
             let part = subject.split(by.as_str()).nth(at).map(HclValue::from);
             part.ok_or_else(|| format!("`split` has no result at index {at}"))
         }
-        "template_dir" | "pwd" => Ok(HclValue::from(match known.around.folder {
+        "template_dir" | "pwd" => Ok(HclValue::from(match context.around.folder {
             "" => ".",
             folder => folder,
         })),

@@ -157,9 +157,9 @@ impl<'a> HclEvaluator<'a> {
     /// The value of an expression.
     pub fn value(&self, expr: &HclExpr, scope: EvalScope<'_>) -> EvalResult {
         self.consume_fuel(expr.span, 1)?;
-        if let Some(found) = scope.borrowed(expr) {
-            self.consume_fuel(expr.span, found.size())?;
-            return Ok(found.clone());
+        if let Some(borrowed_value) = scope.borrowed(expr) {
+            self.consume_fuel(expr.span, borrowed_value.size())?;
+            return Ok(borrowed_value.clone());
         }
         match &expr.kind {
             ExprKind::Null => Ok(HclValue::Null),
@@ -254,9 +254,9 @@ impl<'a> HclEvaluator<'a> {
     ) -> EvalResult<()> {
         for part in parts {
             match part {
-                StringPart::Text(known) => {
-                    self.consume_fuel(span, known.len())?;
-                    text.known.push_str(known);
+                StringPart::Text(known_text) => {
+                    self.consume_fuel(span, known_text.len())?;
+                    text.known.push_str(known_text);
                 }
                 StringPart::Value(expr) => {
                     let value = self.value(expr, scope)?;
@@ -264,7 +264,7 @@ impl<'a> HclEvaluator<'a> {
                         text.push_deferred(later);
                         continue;
                     }
-                    let Some(known) = value.to_text() else {
+                    let Some(known_text) = value.to_text() else {
                         let message = format!("{} cannot be part of a string", value.kind());
                         let hint = match value {
                             HclValue::List(_) => "`join(\", \", ...)` converts a list to a string",
@@ -277,8 +277,8 @@ impl<'a> HclEvaluator<'a> {
                             TemplateProblem::expression(expr.span, message).hint(hint),
                         ));
                     };
-                    self.consume_fuel(span, known.len())?;
-                    text.known.push_str(&known);
+                    self.consume_fuel(span, known_text.len())?;
+                    text.known.push_str(&known_text);
                 }
                 StringPart::If(condition, then, otherwise) => match self.value(condition, scope)? {
                     HclValue::Later(later) => text.push_deferred(later.derived()),

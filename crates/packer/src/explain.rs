@@ -227,7 +227,7 @@ pub fn inspect(read: &LoadedTemplate) -> String {
         let _ = writeln!(text, "local.{name}: {}", json!(value));
     }
     text.push_str("\n> builds:\n");
-    let named = |block: &HclBlock| {
+    let block_name = |block: &HclBlock| {
         let label = block.labels.first().map_or("", |(label, _)| label.as_str());
         match block
             .body
@@ -252,7 +252,7 @@ pub fn inspect(read: &LoadedTemplate) -> String {
             text.push_str("      <no provisioner>\n");
         }
         for provisioner in &build.provisioners {
-            let _ = writeln!(text, "      {}", named(provisioner));
+            let _ = writeln!(text, "      {}", block_name(provisioner));
         }
         text.push_str("\n    post-processors:\n\n");
         if build.processors.is_empty() {
@@ -261,7 +261,7 @@ pub fn inspect(read: &LoadedTemplate) -> String {
         for (row, processors) in build.processors.iter().enumerate() {
             let _ = writeln!(text, "      {row}:");
             for processor in processors {
-                let _ = writeln!(text, "        {}", named(processor));
+                let _ = writeln!(text, "        {}", block_name(processor));
             }
         }
     }

@@ -264,28 +264,31 @@ pub fn call(name: &str, values: &[HclValue], around: EvalEnvironment<'_>) -> Res
     };
     let (_, least, most, function) = TABLE[at];
     if values.len() < least || values.len() > most {
-        let wanted = match (least, most) {
+        let expected_count = match (least, most) {
             (least, MANY) => format!("at least {least}"),
             (least, most) if least == most => least.to_string(),
             (least, most) => format!("{least} to {most}"),
         };
-        return Err(format!("takes {wanted} arguments, found {}", values.len()));
+        return Err(format!(
+            "takes {expected_count} arguments, found {}",
+            values.len()
+        ));
     }
     function(&CallArguments(values, around))
 }
 
 /// A file of the repository as a text.
-pub fn read_text(around: EvalEnvironment<'_>, written: &str) -> Result<String> {
-    let bytes = read(around, written)?;
-    String::from_utf8(bytes).map_err(|_| format!("`{written}` is not UTF-8 text"))
+pub fn read_text(around: EvalEnvironment<'_>, raw_path: &str) -> Result<String> {
+    let bytes = read(around, raw_path)?;
+    String::from_utf8(bytes).map_err(|_| format!("`{raw_path}` is not UTF-8 text"))
 }
 
-fn read(around: EvalEnvironment<'_>, written: &str) -> Result<Vec<u8>> {
-    let found = path(around, written)?;
-    let bytes = around.files.read(&found);
-    let bytes = bytes.map_err(|why| format!("`{written}` cannot be read: {why}"))?;
+fn read(around: EvalEnvironment<'_>, raw_path: &str) -> Result<Vec<u8>> {
+    let resolved_path = path(around, raw_path)?;
+    let bytes = around.files.read(&resolved_path);
+    let bytes = bytes.map_err(|why| format!("`{raw_path}` cannot be read: {why}"))?;
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(format!("`{written}` has more than {FILE_BYTES_MAX} bytes"));
+        return Err(format!("`{raw_path}` has more than {FILE_BYTES_MAX} bytes"));
     }
     Ok(bytes)
 }
@@ -359,14 +362,14 @@ impl<'a> CallArguments<'a> {
     }
 }
 
-fn list_of(given: &CallArguments<'_>, set: bool) -> Result {
+fn list_of(args: &CallArguments<'_>, set: bool) -> Result {
     let any = Box::new(HclType::Any);
     let kind = if set {
         HclType::Set(any)
     } else {
         HclType::List(any)
     };
-    kind.convert(given.0[0].clone())
+    kind.convert(args.0[0].clone())
 }
 
 fn check_length(length: usize) -> Result<()> {

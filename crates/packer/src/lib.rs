@@ -162,8 +162,8 @@ pub fn read(
         now: time(now),
         environment: None,
     };
-    let given = &request.given;
-    let values = variables::resolve(&template, given, around, &mut sources, &mut problems);
+    let inputs = &request.given;
+    let values = variables::resolve(&template, inputs, around, &mut sources, &mut problems);
     map::resolve_builds(&mut template, &values, around, &mut problems);
     let recipes = map::recipes(
         &template,

@@ -176,19 +176,19 @@ pub fn resolve_builds(
                 problems.push(problem);
                 continue;
             };
-            let named = names.iter().map(|name| BuildSource {
+            let named_sources = names.iter().map(|name| BuildSource {
                 reference: reference(name),
                 span,
                 body: crate::syntax::HclBody::default(),
                 item: None,
             });
-            build.sources.extend(named);
+            build.sources.extend(named_sources);
         }
         for block in std::mem::take(&mut build.made) {
-            let made = dynamic_sources(&evaluator, &block, EvalScope::of(&values.roots));
+            let dynamic_result = dynamic_sources(&evaluator, &block, EvalScope::of(&values.roots));
             build
                 .sources
-                .extend(problems.take(made).unwrap_or_default());
+                .extend(problems.take(dynamic_result).unwrap_or_default());
         }
     }
 }
@@ -199,21 +199,21 @@ fn dynamic_sources(
     block: &HclBlock,
     scope: EvalScope<'_>,
 ) -> Result<Vec<BuildSource>, Box<TemplateProblem>> {
-    let made = settings::DynamicBlock::read(evaluator, block, scope)?;
+    let dynamic_block = settings::DynamicBlock::read(evaluator, block, scope)?;
     let source = |item: &HclValue| {
-        let frame = ScopeFrame::new(made.iterator, item, scope.frame);
+        let frame = ScopeFrame::new(dynamic_block.iterator, item, scope.frame);
         let scope = EvalScope {
             frame: Some(&frame),
             ..scope
         };
         Ok(BuildSource {
-            reference: reference(&made.labels(evaluator, scope)?.join(".")),
+            reference: reference(&dynamic_block.labels(evaluator, scope)?.join(".")),
             span: block.span,
-            body: made.content.clone(),
-            item: Some((made.iterator.to_owned(), item.clone())),
+            body: dynamic_block.content.clone(),
+            item: Some((dynamic_block.iterator.to_owned(), item.clone())),
         })
     };
-    made.items.iter().map(source).collect()
+    dynamic_block.items.iter().map(source).collect()
 }
 
 /// A requested build of a source.
@@ -256,9 +256,9 @@ pub fn recipes(
     for one in &chosen {
         let (build, name) = (one.build, one.name.as_str());
         let kind = one.source.labels[0].0.as_str();
-        let named = [("name", name), ("type", kind)];
-        let named = named.map(|(key, value)| (key.to_owned(), HclValue::from(value)));
-        roots.insert("source", HclValue::Object(named.into()));
+        let fields = [("name", name), ("type", kind)];
+        let fields = fields.map(|(key, value)| (key.to_owned(), HclValue::from(value)));
+        roots.insert("source", HclValue::Object(fields.into()));
         roots.insert("build", of_machine("build"));
         let build_name = build.name.as_deref().unwrap_or_default();
         roots.insert("build.name", HclValue::from(build_name));
@@ -285,7 +285,7 @@ pub fn recipes(
             needs: BTreeSet::new(),
         };
         let scope = EvalScope::of(&roots);
-        let mut told = settings::evaluate_block(&evaluator, one.source, scope, mapper.problems);
+        let mut settings = settings::evaluate_block(&evaluator, one.source, scope, mapper.problems);
         let own = HclBlock {
             kind: "source".to_owned(),
             labels: Vec::new(),
@@ -298,18 +298,18 @@ pub fn recipes(
             frame: frame.as_ref(),
             ..scope
         };
-        told.override_with(settings::evaluate_block(
+        settings.override_with(settings::evaluate_block(
             &evaluator,
             &own,
             its_own,
             mapper.problems,
         ));
-        told.ignore(["name"]);
+        settings.ignore(["name"]);
         if let Some(json) = json {
-            json.apply(&mut told);
+            json.apply(&mut settings);
         }
-        let begun = source::map(&mut mapper, &told, request, &build.provisioners);
-        let account = login::choose(&mut mapper, &told, request.user.as_deref());
+        let build_start = source::map(&mut mapper, &settings, request, &build.provisioners);
+        let account = login::choose(&mut mapper, &settings, request.user.as_deref());
         let user = mapper.account.as_deref().map(HclValue::from);
         roots.insert(
             "build.User",
@@ -320,7 +320,7 @@ pub fn recipes(
             settings::blocks(&evaluator, &build.provisioners, scope, mapper.problems);
         // A `dynamic` block can expand to any number of provisioners.
         size += provisioners.len().saturating_sub(build.provisioners.len());
-        let mut parts: Vec<TemplatePart> = begun.told.into_iter().collect();
+        let mut parts: Vec<TemplatePart> = build_start.told.into_iter().collect();
         let first_own = parts.len();
         for mut provisioner in provisioners {
             if let Some(json) = json {
@@ -332,23 +332,23 @@ pub fn recipes(
             }
         }
         if request.user.is_none() {
-            login::warn_about_root(&mut mapper, &told, &parts[first_own..]);
+            login::warn_about_root(&mut mapper, &settings, &parts[first_own..]);
         }
-        login::add_parts(&mapper, &told, account, &mut parts, first_own);
+        login::add_parts(&mapper, &settings, account, &mut parts, first_own);
         processors(&mut mapper, &evaluator, build, scope, request, &mut parts);
         // The settings of a rejected source were not read to the end.
-        if begun.base.is_some() {
-            parts.extend(unused::report(&mut mapper, &told));
+        if build_start.base.is_some() {
+            parts.extend(unused::report(&mut mapper, &settings));
         }
         let recipe = BuildRecipe {
             name: one.full.clone(),
             span: one.used.span,
-            base: begun.base,
-            arch: begun.arch,
-            packages: begun.packages,
-            disk: begun.disk,
-            sizes: begun.sizes,
-            destination: begun.destination,
+            base: build_start.base,
+            arch: build_start.arch,
+            packages: build_start.packages,
+            disk: build_start.disk,
+            sizes: build_start.sizes,
+            destination: build_start.destination,
             parts,
             needs: mapper.needs,
             absent: mapper.absent,
@@ -414,8 +414,8 @@ fn choose<'a>(
                     .take(evaluator.value(&name.value, scope))?
                     .to_text()
             });
-            let written = own_name.unwrap_or_else(|| source.labels[1].0.clone());
-            let name = json.map_or_else(|| written.clone(), |json| json.text(&written));
+            let raw_name = own_name.unwrap_or_else(|| source.labels[1].0.clone());
+            let name = json.map_or_else(|| raw_name.clone(), |json| json.text(&raw_name));
             let short = format!("{}.{name}", source.labels[0].0);
             let full = match &build.name {
                 Some(build) => format!("{build}.{short}"),
@@ -423,9 +423,9 @@ fn choose<'a>(
             };
             names.push(full.clone());
             // Filters may also name a build as it is written, with its expressions.
-            let unexpanded = format!("{}.{written}", source.labels[0].0);
-            let all = [full.as_str(), &name, &written, &unexpanded];
-            let is_expanded = name != written;
+            let unexpanded = format!("{}.{raw_name}", source.labels[0].0);
+            let all = [full.as_str(), &name, &raw_name, &unexpanded];
+            let is_expanded = name != raw_name;
             if is_expanded {
                 names.push(unexpanded.clone());
             }
@@ -512,9 +512,9 @@ fn report_unmatched_filter(
             .any(|name| glob_matches(only, name) || own(name))
         {
             let message = format!("`only` names `{only}`, but no build has that name");
-            let shown = names.iter().filter(|name| !name.contains("{{"));
-            let shown: Vec<&str> = shown.take(20).map(String::as_str).collect();
-            let hint = format!("the builds are: {}", shown.join(", "));
+            let listed_names = names.iter().filter(|name| !name.contains("{{"));
+            let listed_names: Vec<&str> = listed_names.take(20).map(String::as_str).collect();
+            let hint = format!("the builds are: {}", listed_names.join(", "));
             problems.push(TemplateProblem::reference(span, message).hint(hint));
         }
     }
@@ -542,17 +542,17 @@ fn report_undeclared_source(
 }
 
 /// Maps a provisioner, unless it does not apply to this source.
-fn provision(mapper: &mut BuildMapper<'_>, told: &mut BlockSettings) -> Option<TemplatePart> {
-    if !mapper.applies_to_source(told) {
+fn provision(mapper: &mut BuildMapper<'_>, settings: &mut BlockSettings) -> Option<TemplatePart> {
+    if !mapper.applies_to_source(settings) {
         return None;
     }
     let source = format!("{}.{}", mapper.kind, mapper.name);
-    if let Some(over) = told.get("override").cloned() {
+    if let Some(over) = settings.get("override").cloned() {
         match &over.value {
             HclValue::Object(all) => {
                 let own = all.get(mapper.name).or_else(|| all.get(&source));
                 if let Some(HclValue::Object(own)) = own {
-                    told.extend(&own.clone(), over.span);
+                    settings.extend(&own.clone(), over.span);
                 }
             }
             other => {
@@ -564,62 +564,66 @@ fn provision(mapper: &mut BuildMapper<'_>, told: &mut BlockSettings) -> Option<T
         }
     }
     let mut notes = Vec::new();
-    let steps = if told.is_broken {
+    let steps = if settings.is_broken {
         // Its settings have not been read.
-        told.ignore_all();
+        settings.ignore_all();
         Err(crate::problem::ErrorReported)
     } else {
-        match told.label.as_str() {
-            "shell" => shell::map(mapper, told, &mut notes),
-            "file" => upload::map(mapper, told, &mut notes),
+        match settings.label.as_str() {
+            "shell" => shell::map(mapper, settings, &mut notes),
+            "file" => upload::map(mapper, settings, &mut notes),
             "ansible" | "ansible-local" if mapper.os == OsFamily::Windows => {
-                told.ignore_all();
+                settings.ignore_all();
                 let message = "Ansible can manage Windows only remotely, and a bake cannot connect to its Azure VM";
                 let hint = "do the same in `powershell` provisioners";
-                Err(mapper.refuse(told.span, message, hint))
+                Err(mapper.refuse(settings.span, message, hint))
             }
-            "ansible" | "ansible-local" => play::map(mapper, told, &mut notes),
+            "ansible" | "ansible-local" => play::map(mapper, settings, &mut notes),
             "powershell" | "windows-shell" if mapper.os == OsFamily::Windows => {
-                windows::scripts(mapper, told, &mut notes)
+                windows::scripts(mapper, settings, &mut notes)
             }
-            "windows-update" if mapper.os == OsFamily::Windows => windows::updates(mapper, told),
+            "windows-update" if mapper.os == OsFamily::Windows => {
+                windows::updates(mapper, settings)
+            }
             "windows-restart" if mapper.os == OsFamily::Windows => {
-                told.ignore_all();
+                settings.ignore_all();
                 notes.push("the machine restarts after every step".to_owned());
                 Ok(Vec::new())
             }
             "breakpoint" => {
-                told.ignore(["disable", "note"]);
+                settings.ignore(["disable", "note"]);
                 notes.push("a bake does not wait for user input".to_owned());
                 Ok(Vec::new())
             }
             _ => {
-                let noted = processor::refuse_provisioner(mapper, told);
-                told.ignore_all();
-                Err(noted)
+                let error_reported = processor::refuse_provisioner(mapper, settings);
+                settings.ignore_all();
+                Err(error_reported)
             }
         }
     };
     if steps.as_ref().is_ok_and(|steps| !steps.is_empty()) {
         let pauses = ["pause_before", "pause_after"].into_iter();
         notes.extend(
-            pauses.filter(|name| told.get(name).is_some()).map(|name| {
-                format!("`{name}` is not used: a step starts when the system is ready")
-            }),
+            pauses
+                .filter(|name| settings.get(name).is_some())
+                .map(|name| {
+                    format!("`{name}` is not used: a step starts when the system is ready")
+                }),
         );
     }
     // A misspelled setting often causes other errors too.
-    let known = mapper.reject_unknown_settings(told);
+    let settings_check = mapper.reject_unknown_settings(settings);
     let fate = match steps {
         Err(_) => PartOutcome::Refused,
-        Ok(_) if known.is_err() => PartOutcome::Refused,
+        Ok(_) if settings_check.is_err() => PartOutcome::Refused,
         Ok(steps) if steps.is_empty() => PartOutcome::Nothing,
         Ok(steps) => PartOutcome::Steps(steps),
     };
     Some(TemplatePart {
-        kind: told.kind.clone(),
-        label: told.label.clone(),
-        span: told.span,
+        kind: settings.kind.clone(),
+        label: settings.label.clone(),
+        span: settings.span,
         fate,
         notes,
     })

@@ -138,8 +138,8 @@ fn publish(recipe: Option<&BuildRecipe>, name: &str) -> String {
 
 /// Derives an image name from an Azure image name by dropping the version or time part.
 fn image_name(name: &str) -> Option<String> {
-    let known = name.split("${").next().unwrap_or(name);
-    let letters = known.to_lowercase();
+    let literal_prefix = name.split("${").next().unwrap_or(name);
+    let letters = literal_prefix.to_lowercase();
     let letters: String = letters
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })

@@ -191,8 +191,8 @@ impl SourceFiles {
     /// Returns a file's number, adding the file if it is new.
     pub fn get_or_add(&mut self, name: &str, text: &str) -> u16 {
         let is_same = |file: &TemplateSource| file.name == name && file.text == text;
-        let known = self.0.iter().position(is_same);
-        match known.and_then(|number| u16::try_from(number).ok()) {
+        let existing_index = self.0.iter().position(is_same);
+        match existing_index.and_then(|number| u16::try_from(number).ok()) {
             Some(number) => number,
             None => self.add(name, text),
         }

@@ -89,10 +89,10 @@ pub struct LocalValue {
 }
 
 /// Normalizes a source reference such as `source.qemu.web`, whatever prefix precedes the type.
-pub fn reference(written: &str) -> String {
-    match written.splitn(3, '.').collect::<Vec<_>>().as_slice() {
+pub fn reference(raw_reference: &str) -> String {
+    match raw_reference.splitn(3, '.').collect::<Vec<_>>().as_slice() {
         [_, kind, name] => format!("{kind}.{name}"),
-        _ => written.to_owned(),
+        _ => raw_reference.to_owned(),
     }
 }
 
@@ -141,8 +141,9 @@ pub fn template(
         file: sources.add(path, ""),
         ..HclSpan::default()
     };
-    let found = normalize_path(path).and_then(|path| files.kind(&path).map(|kind| (path, kind)));
-    let Some((path, kind)) = found else {
+    let resolved_path =
+        normalize_path(path).and_then(|path| files.kind(&path).map(|kind| (path, kind)));
+    let Some((path, kind)) = resolved_path else {
         let message = format!("there is no template {path}");
         let hint = "specify a file such as images/web.pkr.hcl, or a directory of such files";
         problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
@@ -160,14 +161,15 @@ pub fn template(
         template.value_files = all.iter().filter(values).cloned().collect();
         names = all;
         names.retain(|name| ends(name, [".pkr.hcl", ".pkr.json"]));
-        let shown = if path.is_empty() { "." } else { path.as_str() };
+        let path_display = if path.is_empty() { "." } else { path.as_str() };
         if names.is_empty() {
-            let message = format!("the directory `{shown}` has no template");
+            let message = format!("the directory `{path_display}` has no template");
             let hint = "templates are files that end with .pkr.hcl";
             problems.push(TemplateProblem::reference(start(sources), message).hint(hint));
         }
         if names.len() > FILES_MAX {
-            let message = format!("the directory `{shown}` has more than {FILES_MAX} templates");
+            let message =
+                format!("the directory `{path_display}` has more than {FILES_MAX} templates");
             problems.push(TemplateProblem::refused(start(sources), message));
             names.truncate(FILES_MAX);
         }

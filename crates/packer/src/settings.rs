@@ -43,8 +43,8 @@ impl BlockSettings {
     /// The setting of this name; none for null.
     pub fn get(&self, name: &str) -> Option<&BlockSetting> {
         self.asked.borrow_mut().insert(name.to_owned());
-        let found = self.values.get(name);
-        found.filter(|setting| setting.value != HclValue::Null)
+        let stored_setting = self.values.get(name);
+        stored_setting.filter(|setting| setting.value != HclValue::Null)
     }
 
     /// A setting's value, for changing it. This does not count as reading it.
@@ -95,7 +95,7 @@ impl BlockSettings {
 
     /// The settings that were never read.
     pub fn unknown(&self) -> Vec<(String, HclSpan)> {
-        let asked = self.asked.borrow();
+        let read_names = self.asked.borrow();
         let values = self
             .values
             .iter()
@@ -103,15 +103,15 @@ impl BlockSettings {
         let blocks = self.blocks.iter().map(|block| (&block.kind, block.span));
         values
             .chain(blocks)
-            .filter(|(name, _)| !asked.contains(*name))
+            .filter(|(name, _)| !read_names.contains(*name))
             .map(|(name, span)| (name.clone(), span))
             .collect()
     }
 
     /// The known setting name closest to an unknown one.
     pub fn suggestion(&self, name: &str) -> Option<String> {
-        let asked = self.asked.borrow();
-        nearest(name, asked.iter().map(String::as_str)).map(str::to_owned)
+        let read_names = self.asked.borrow();
+        nearest(name, read_names.iter().map(String::as_str)).map(str::to_owned)
     }
 }
 
@@ -157,12 +157,12 @@ fn body(
 /// Evaluates blocks and expands `dynamic` ones.
 pub fn blocks(
     evaluator: &HclEvaluator<'_>,
-    written: &[HclBlock],
+    source_blocks: &[HclBlock],
     scope: EvalScope<'_>,
     problems: &mut TemplateProblems,
 ) -> Vec<BlockSettings> {
     let mut all = Vec::new();
-    for block in written {
+    for block in source_blocks {
         if block.kind != "dynamic" {
             all.push(evaluate_block(evaluator, block, scope, problems));
             continue;
@@ -285,21 +285,21 @@ fn dynamic(
     problems: &mut TemplateProblems,
     all: &mut Vec<BlockSettings>,
 ) -> Result<(), Box<TemplateProblem>> {
-    let made = DynamicBlock::read(evaluator, block, scope)?;
-    if all.len() + made.items.len() > BLOCKS_MAX {
+    let dynamic_block = DynamicBlock::read(evaluator, block, scope)?;
+    if all.len() + dynamic_block.items.len() > BLOCKS_MAX {
         let message = "`dynamic` generates too many blocks";
         return Err(Box::new(TemplateProblem::syntax(block.span, message)));
     }
-    for item in &made.items {
-        let frame = ScopeFrame::new(made.iterator, item, scope.frame);
+    for item in &dynamic_block.items {
+        let frame = ScopeFrame::new(dynamic_block.iterator, item, scope.frame);
         let scope = EvalScope {
             frame: Some(&frame),
             ..scope
         };
-        let mut settings = body(evaluator, made.content, scope, problems);
-        made.kind.clone_into(&mut settings.kind);
+        let mut settings = body(evaluator, dynamic_block.content, scope, problems);
+        dynamic_block.kind.clone_into(&mut settings.kind);
         settings.span = block.span;
-        let labels = made.labels(evaluator, scope)?;
+        let labels = dynamic_block.labels(evaluator, scope)?;
         settings.label = labels.into_iter().next().unwrap_or_default();
         all.push(settings);
     }

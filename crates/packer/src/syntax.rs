@@ -250,69 +250,76 @@ impl HclExpr {
         }
     }
 
-    /// Calls `found` for each `a.b` in the expression whose `a` is a plain name, such as
+    /// Calls `on_reference` for each `a.b` in the expression whose `a` is a plain name, such as
     /// `var.region`.
-    pub fn references<'a>(&'a self, found: &mut dyn FnMut(&'a str, &'a str, HclSpan)) {
+    pub fn references<'a>(&'a self, on_reference: &mut dyn FnMut(&'a str, &'a str, HclSpan)) {
         match &self.kind {
             ExprKind::Null | ExprKind::Bool(_) | ExprKind::Number(_) | ExprKind::Name(_) => {}
-            ExprKind::Template(parts) => part_references(parts, found),
-            ExprKind::List(items) => items.iter().for_each(|item| item.references(found)),
+            ExprKind::Template(parts) => part_references(parts, on_reference),
+            ExprKind::List(items) => items.iter().for_each(|item| item.references(on_reference)),
             ExprKind::Object(items) => items.iter().for_each(|(key, value)| {
-                key.references(found);
-                value.references(found);
+                key.references(on_reference);
+                value.references(on_reference);
             }),
             ExprKind::Field(of, name) => match &of.kind {
-                ExprKind::Name(root) => found(root, name, self.span),
-                _ => of.references(found),
+                ExprKind::Name(root) => on_reference(root, name, self.span),
+                _ => of.references(on_reference),
             },
             ExprKind::Index(of, by) => {
                 match (&of.kind, by.literal()) {
-                    (ExprKind::Name(root), Some(name)) => found(root, name, self.span),
-                    _ => of.references(found),
+                    (ExprKind::Name(root), Some(name)) => on_reference(root, name, self.span),
+                    _ => of.references(on_reference),
                 }
-                by.references(found);
+                by.references(on_reference);
             }
-            ExprKind::Unary(_, of) => of.references(found),
+            ExprKind::Unary(_, of) => of.references(on_reference),
             ExprKind::Binary(_, left, right) => {
-                left.references(found);
-                right.references(found);
+                left.references(on_reference);
+                right.references(on_reference);
             }
             ExprKind::Splat(of, then) => {
-                of.references(found);
+                of.references(on_reference);
                 for access in then {
                     if let SplatAccess::Index(by) = access {
-                        by.references(found);
+                        by.references(on_reference);
                     }
                 }
             }
-            ExprKind::Conditional(three) => three.iter().for_each(|expr| expr.references(found)),
+            ExprKind::Conditional(three) => {
+                three.iter().for_each(|expr| expr.references(on_reference))
+            }
             ExprKind::Call { arguments, .. } => {
-                arguments.iter().for_each(|expr| expr.references(found));
+                arguments
+                    .iter()
+                    .for_each(|expr| expr.references(on_reference));
             }
             ExprKind::For(of) => {
                 let optional = [&of.key, &of.condition].into_iter().flatten();
                 [&of.items, &of.value]
                     .into_iter()
                     .chain(optional)
-                    .for_each(|expr| expr.references(found));
+                    .for_each(|expr| expr.references(on_reference));
             }
         }
     }
 }
 
-fn part_references<'a>(parts: &'a [StringPart], found: &mut dyn FnMut(&'a str, &'a str, HclSpan)) {
+fn part_references<'a>(
+    parts: &'a [StringPart],
+    on_reference: &mut dyn FnMut(&'a str, &'a str, HclSpan),
+) {
     for part in parts {
         match part {
             StringPart::Text(_) => {}
-            StringPart::Value(value) => value.references(found),
+            StringPart::Value(value) => value.references(on_reference),
             StringPart::If(condition, then, otherwise) => {
-                condition.references(found);
-                part_references(then, found);
-                part_references(otherwise, found);
+                condition.references(on_reference);
+                part_references(then, on_reference);
+                part_references(otherwise, on_reference);
             }
             StringPart::For(_, _, items, each) => {
-                items.references(found);
-                part_references(each, found);
+                items.references(on_reference);
+                part_references(each, on_reference);
             }
         }
     }

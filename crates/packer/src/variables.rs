@@ -82,7 +82,7 @@ impl TemplateValues {
 /// Resolves all values.
 pub fn resolve(
     template: &ParsedTemplate,
-    given: &VariableInputs,
+    inputs: &VariableInputs,
     around: EvalEnvironment<'_>,
     sources: &mut SourceFiles,
     problems: &mut TemplateProblems,
@@ -111,17 +111,24 @@ pub fn resolve(
     // Older templates use variables that are defined only externally.
     let used =
         |name: &&String| template.is_json && sources.iter().any(|file| file.text.contains(*name));
-    let undeclared = given.variables.keys().filter(used).cloned().collect();
-    let said = read_variable_files(template, given, around.files, &evaluator, sources, problems);
+    let undeclared = inputs.variables.keys().filter(used).cloned().collect();
+    let file_values = read_variable_files(
+        template,
+        inputs,
+        around.files,
+        &evaluator,
+        sources,
+        problems,
+    );
     let mut finding = ValueResolver {
         template,
-        given,
+        given: inputs,
         around,
         evaluator: &evaluator,
         values,
         problems,
     };
-    finding.variables(said, &undeclared);
+    finding.variables(file_values, &undeclared);
     finding.resolve_locals_and_data();
     finding.values
 }
@@ -129,14 +136,14 @@ pub fn resolve(
 /// Reads the assignments in the variable files; the last one wins.
 fn read_variable_files(
     template: &ParsedTemplate,
-    given: &VariableInputs,
+    inputs: &VariableInputs,
     files: &dyn TemplateFiles,
     evaluator: &HclEvaluator<'_>,
     sources: &mut SourceFiles,
     problems: &mut TemplateProblems,
 ) -> BTreeMap<String, (HclValue, HclSpan)> {
-    let mut said = BTreeMap::new();
-    let named = given
+    let mut file_values = BTreeMap::new();
+    let named_files = inputs
         .files
         .iter()
         .map(|path| (path, find(files, &template.folder, path)));
@@ -144,7 +151,7 @@ fn read_variable_files(
         .value_files
         .iter()
         .map(|path| (path, Ok(path.clone())));
-    for (written, found) in own.chain(named) {
+    for (written, found) in own.chain(named_files) {
         let path = match found {
             Ok(path) => path,
             Err(why) => {
@@ -185,11 +192,11 @@ fn read_variable_files(
                     }
                     problems.push(problem);
                 }
-                said.insert(attribute.name, (value, attribute.value.span));
+                file_values.insert(attribute.name, (value, attribute.value.span));
             }
         }
     }
-    said
+    file_values
 }
 
 struct ValueResolver<'a> {
@@ -205,7 +212,7 @@ impl ValueResolver<'_> {
     /// `undeclared` are variables that have a value and need no declaration.
     fn variables(
         &mut self,
-        said: BTreeMap<String, (HclValue, HclSpan)>,
+        file_values: BTreeMap<String, (HclValue, HclSpan)>,
         undeclared: &BTreeSet<String>,
     ) {
         for name in self.given.variables.keys() {
@@ -226,12 +233,12 @@ impl ValueResolver<'_> {
                 self.problems.push(problem);
             }
         }
-        let mut found = BTreeMap::new();
+        let mut resolved_values = BTreeMap::new();
         if self.template.is_json {
-            let said = said
+            let file_values = file_values
                 .iter()
                 .map(|(name, (value, _))| (name.clone(), value.clone()));
-            found.extend(said);
+            resolved_values.extend(file_values);
             for (name, answer) in &self.given.variables {
                 let value = match answer {
                     VariableValue::Text(text) => HclValue::from(text.as_str()),
@@ -242,12 +249,12 @@ impl ValueResolver<'_> {
                         HclValue::Later(DeferredValue::of(DeferredReference::Secret(reference)))
                     }
                 };
-                found.insert(name.clone(), value);
+                resolved_values.insert(name.clone(), value);
             }
         }
         let mut open = Vec::new();
         // Variables whose value does not come from their default.
-        let mut given = BTreeSet::new();
+        let mut given_names = BTreeSet::new();
         for variable in &self.template.variables {
             let default = self.default(variable);
             // Without a declared type, use the default's.
@@ -258,7 +265,7 @@ impl ValueResolver<'_> {
                 (kind, _) => kind.clone(),
             };
             let reference = format!("var.{}", variable.name);
-            let from_file = said.get(&variable.name);
+            let from_file = file_values.get(&variable.name);
             let environment = self
                 .given
                 .environment
@@ -270,7 +277,7 @@ impl ValueResolver<'_> {
                         .insert(reference.clone(), Some(secret.clone()));
                     let later =
                         HclValue::Later(DeferredValue::of(DeferredReference::Secret(reference)));
-                    found.insert(variable.name.clone(), later);
+                    resolved_values.insert(variable.name.clone(), later);
                     continue;
                 }
                 Some(VariableValue::Text(text)) => {
@@ -286,13 +293,13 @@ impl ValueResolver<'_> {
             };
             let is_given = self.given.variables.contains_key(&variable.name);
             if is_given || from_file.is_some() || environment.is_some() {
-                given.insert(variable.name.as_str());
+                given_names.insert(variable.name.as_str());
             }
             let Some(value) = value else {
                 // Many only configure the machine that Packer starts. A step reports the ones that
                 // it needs.
                 self.values.missing.insert(variable.name.clone());
-                found.insert(
+                resolved_values.insert(
                     variable.name.clone(),
                     HclValue::Later(DeferredValue::of(DeferredReference::Variable(reference))),
                 );
@@ -312,12 +319,12 @@ impl ValueResolver<'_> {
             if self.template.is_json && value.to_text().is_some_and(|text| text.contains("{{")) {
                 open.push((variable, value.clone()));
             }
-            found.insert(variable.name.clone(), value);
+            resolved_values.insert(variable.name.clone(), value);
         }
-        self.interpolate_variables(open, &mut found);
-        for name in self.validate_variables(&found, &given) {
+        self.interpolate_variables(open, &mut resolved_values);
+        for name in self.validate_variables(&resolved_values, &given_names) {
             let wait = DeferredReference::Variable(format!("var.{name}"));
-            found.insert(name.clone(), HclValue::Later(DeferredValue::of(wait)));
+            resolved_values.insert(name.clone(), HclValue::Later(DeferredValue::of(wait)));
             self.values.missing.insert(name);
         }
         for variable in self
@@ -327,7 +334,7 @@ impl ValueResolver<'_> {
             .filter(|variable| variable.is_sensitive)
         {
             let reference = format!("var.{}", variable.name);
-            let value = found.get_mut(&variable.name);
+            let value = resolved_values.get_mut(&variable.name);
             if let Some(value) =
                 value.filter(|value| !matches!(value, HclValue::Later(_) | HclValue::Null))
             {
@@ -338,7 +345,9 @@ impl ValueResolver<'_> {
                 *value = HclValue::Later(DeferredValue::of(DeferredReference::Secret(reference)));
             }
         }
-        self.values.roots.insert("var", HclValue::Object(found));
+        self.values
+            .roots
+            .insert("var", HclValue::Object(resolved_values));
     }
 
     fn default(&mut self, variable: &VariableBlock) -> Option<HclValue> {
@@ -403,7 +412,7 @@ impl ValueResolver<'_> {
     fn interpolate_variables(
         &mut self,
         mut open: Vec<(&VariableBlock, HclValue)>,
-        found: &mut BTreeMap<String, HclValue>,
+        resolved_values: &mut BTreeMap<String, HclValue>,
     ) {
         for _ in 0..PASSES {
             let before = open.len();
@@ -412,13 +421,13 @@ impl ValueResolver<'_> {
                 .map(|(variable, _)| variable.name.as_str())
                 .collect();
             let mut left = Vec::new();
-            let mut done = Vec::new();
+            let mut filled_values = Vec::new();
             for (variable, value) in open {
                 let text = value.to_text().unwrap_or_default();
                 let waits = std::cell::Cell::new(false);
                 let variables = |name: &str| {
                     waits.set(waits.get() || waiting.contains(name));
-                    found.get(name).cloned()
+                    resolved_values.get(name).cloned()
                 };
                 let environment = |name: &str| {
                     self.given
@@ -427,7 +436,7 @@ impl ValueResolver<'_> {
                         .cloned()
                         .unwrap_or_default()
                 };
-                let known = ActionContext {
+                let context = ActionContext {
                     around: self.around,
                     fields: &[],
                     variables: Some(&variables),
@@ -435,19 +444,19 @@ impl ValueResolver<'_> {
                     build: None,
                     leaves_fields: true,
                 };
-                match engine::fill(&text, known) {
+                match engine::fill(&text, context) {
                     _ if waits.get() => left.push((variable, value)),
                     Ok(HclValue::Text(filled))
                         if filled.is_empty() && text.contains("env ") && !is_proxy(variable) =>
                     {
                         self.values.missing.insert(variable.name.clone());
                         let wait = DeferredReference::Variable(format!("var.{}", variable.name));
-                        done.push((
+                        filled_values.push((
                             variable.name.clone(),
                             HclValue::Later(DeferredValue::of(wait)),
                         ));
                     }
-                    Ok(filled) => done.push((variable.name.clone(), filled)),
+                    Ok(filled) => filled_values.push((variable.name.clone(), filled)),
                     Err(why) => {
                         let message = format!("variable `{}`: {why}", variable.name);
                         self.problems
@@ -456,7 +465,7 @@ impl ValueResolver<'_> {
                 }
             }
             drop(waiting);
-            found.extend(done);
+            resolved_values.extend(filled_values);
             open = left;
             if open.is_empty() || open.len() == before {
                 break;
@@ -473,8 +482,8 @@ impl ValueResolver<'_> {
     /// invalid default counts as unset; those variables are returned.
     fn validate_variables(
         &mut self,
-        found: &BTreeMap<String, HclValue>,
-        given: &BTreeSet<&str>,
+        resolved_values: &BTreeMap<String, HclValue>,
+        given_names: &BTreeSet<&str>,
     ) -> Vec<String> {
         let mut unset = Vec::new();
         if self
@@ -486,9 +495,9 @@ impl ValueResolver<'_> {
             return unset;
         }
         let mut roots = self.values.roots.clone();
-        roots.insert("var", HclValue::Object(found.clone()));
+        roots.insert("var", HclValue::Object(resolved_values.clone()));
         // A message about a secret must not reveal it.
-        let mut hidden = found.clone();
+        let mut hidden = resolved_values.clone();
         for variable in self
             .template
             .variables
@@ -501,8 +510,8 @@ impl ValueResolver<'_> {
                 HclValue::Later(DeferredValue::of(wait)),
             );
         }
-        let mut shown = self.values.roots.clone();
-        shown.insert("var", HclValue::Object(hidden));
+        let mut masked_roots = self.values.roots.clone();
+        masked_roots.insert("var", HclValue::Object(hidden));
         for variable in &self.template.variables {
             for rule in &variable.rules {
                 let holds = self.evaluator.value(&rule.condition, EvalScope::of(&roots));
@@ -522,14 +531,15 @@ impl ValueResolver<'_> {
                 if holds != Some(HclValue::Bool(false)) {
                     continue;
                 }
-                if self.given.is_open && !given.contains(variable.name.as_str()) {
+                if self.given.is_open && !given_names.contains(variable.name.as_str()) {
                     unset.push(variable.name.clone());
                     continue;
                 }
-                let why = rule
-                    .message
-                    .as_ref()
-                    .and_then(|message| self.evaluator.value(message, EvalScope::of(&shown)).ok());
+                let why = rule.message.as_ref().and_then(|message| {
+                    self.evaluator
+                        .value(message, EvalScope::of(&masked_roots))
+                        .ok()
+                });
                 let why = why.map_or(String::new(), |why| format!(": {why}"));
                 let message = format!(
                     "the value of variable `{}` is not allowed{why}",
@@ -615,8 +625,8 @@ impl ValueResolver<'_> {
 
     fn local(&mut self, name: &str) -> HclValue {
         let reference = format!("local.{name}");
-        let found = self.template.locals.iter().find(|local| local.name == name);
-        let Some(local) = found else {
+        let local_block = self.template.locals.iter().find(|local| local.name == name);
+        let Some(local) = local_block else {
             return HclValue::Null;
         };
         let value = self
@@ -657,12 +667,12 @@ impl ValueResolver<'_> {
         nodes: &BTreeMap<DependencyNode<'_>, BTreeSet<DependencyNode<'_>>>,
         open: &BTreeMap<DependencyNode<'_>, usize>,
     ) {
-        let mut seen: BTreeSet<DependencyNode<'_>> = BTreeSet::new();
+        let mut visited: BTreeSet<DependencyNode<'_>> = BTreeSet::new();
         for start in open.keys() {
             // Each remaining node depends on another remaining node, so the walk reaches a cycle.
             let mut way = Vec::new();
             let mut at = *start;
-            while seen.insert(at) {
+            while visited.insert(at) {
                 way.push(at);
                 let next = nodes[&at].iter().find(|need| open.contains_key(need));
                 at = next.copied().unwrap_or(at);

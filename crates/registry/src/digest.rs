@@ -44,12 +44,12 @@ pub(crate) fn digits(digest: &str) -> Result<&str, RegistryError> {
 }
 
 /// Checks content against the digest under which it was requested.
-pub(crate) fn verify(expected: &str, found: String) -> Result<(), RegistryError> {
-    match expected == found {
+pub(crate) fn verify(expected: &str, actual_digest: String) -> Result<(), RegistryError> {
+    match expected == actual_digest {
         true => Ok(()),
         false => Err(RegistryError::WrongDigest {
             expected: expected.to_owned(),
-            found,
+            found: actual_digest,
         }),
     }
 }

@@ -149,8 +149,8 @@ impl BlobTransfer<'_> {
                 )));
             }
             self.hasher.update(&buffer[..read]);
-            let written = self.file.write_all(&buffer[..read]);
-            written.map_err(|err| self.slot.error(err))?;
+            let write_result = self.file.write_all(&buffer[..read]);
+            write_result.map_err(|err| self.slot.error(err))?;
         }
     }
 

@@ -143,7 +143,7 @@ impl LoginChallenge {
 
 /// Reads `name=value, name="value"`. Names are in lowercase.
 fn parameters(mut text: &str) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut parameters = BTreeMap::new();
     while let Some((name, rest)) = text.split_once('=') {
         let rest = rest.trim_start();
         let (value, rest) = match rest.strip_prefix('"') {
@@ -154,10 +154,10 @@ fn parameters(mut text: &str) -> BTreeMap<String, String> {
             }
         };
         let name = name.trim_matches([',', ' ', '\t']).to_ascii_lowercase();
-        found.entry(name).or_insert(value);
+        parameters.entry(name).or_insert(value);
         text = rest;
     }
-    found
+    parameters
 }
 
 /// The text up to the closing quote, and what follows it.

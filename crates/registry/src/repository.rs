@@ -101,11 +101,15 @@ impl RemoteRepository {
     fn top_document(&self, version: &str) -> Result<Vec<u8>, RegistryError> {
         let is_digest = version.contains(':');
         let head = self.send(self.request(Method::HEAD, "manifests", version)?)?;
-        let named = head.headers().get("docker-content-digest");
-        let named = named.and_then(|value| value.to_str().ok());
-        let known = if is_digest { Some(version) } else { named };
+        let header_digest = head.headers().get("docker-content-digest");
+        let header_digest = header_digest.and_then(|value| value.to_str().ok());
+        let expected_digest = if is_digest {
+            Some(version)
+        } else {
+            header_digest
+        };
         if head.status() == StatusCode::OK
-            && let Some(bytes) = known.and_then(|digest| self.cached_document(digest))
+            && let Some(bytes) = expected_digest.and_then(|digest| self.cached_document(digest))
         {
             return Ok(bytes);
         }
@@ -139,11 +143,11 @@ impl RemoteRepository {
             return Err(RegistryError::of_response(response));
         }
         let bytes = response.into_bytes(DOCUMENT_BYTES_MAX)?;
-        let found = digest::of(&bytes);
+        let actual_digest = digest::of(&bytes);
         if let Some(expected) = expected {
-            digest::verify(expected, found.clone())?;
+            digest::verify(expected, actual_digest.clone())?;
         }
-        let slot = self.cache.slot(&self.document_scope(), &found)?;
+        let slot = self.cache.slot(&self.document_scope(), &actual_digest)?;
         slot.store(&bytes)?;
         Ok(bytes.to_vec())
     }

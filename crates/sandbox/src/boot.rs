@@ -119,9 +119,9 @@ fn run_step(
         store.restore().named("restore the files in /run")?;
         run_hook(supervisor, &plan.restore)?;
         if !state.ended.is_empty() {
-            let ended = state.ended.join(", ");
+            let ended_processes = state.ended.join(", ");
             note(&format!(
-                "the previous step's background processes are not running: {ended}"
+                "the previous step's background processes are not running: {ended_processes}"
             ));
         }
         check_shutdown_hooks(supervisor, state)?;
@@ -373,7 +373,7 @@ fn shut_down(
         scheduled.lines().any(|line| line == "MODE=reboot")
     };
     let restarts = is_restart_scheduled();
-    let ended = end_background_processes(supervisor)?;
+    let ended_processes = end_background_processes(supervisor)?;
     if is_shutdown_delayed(supervisor)? {
         supervisor.wait_until(SERVICES_MS, |supervisor| !supervisor.is_running())?;
     }
@@ -382,8 +382,10 @@ fn shut_down(
     if !restarts
         && status.is_some_and(|status| matches!(status.trim(), "running" | "degraded" | "starting"))
     {
-        let shown = supervisor.ask(&units::SHOW_ACTIVE, SERVICES_MS)?;
-        state = shown.map(|shown| CarriedState::observe(&shown, ended, plan.has_secrets));
+        let show_output = supervisor.ask(&units::SHOW_ACTIVE, SERVICES_MS)?;
+        state = show_output.map(|show_output| {
+            CarriedState::observe(&show_output, ended_processes, plan.has_secrets)
+        });
         run_hook(supervisor, &plan.save)?;
     }
     // systemd ignores this if it is already going down.

@@ -80,9 +80,9 @@ impl OutputDrain {
         if left.is_empty() {
             return true;
         }
-        let written: u64 = left.iter().map(|process| bytes_written(*process)).sum();
-        if written != self.written {
-            (self.written, self.last_write_ms) = (written, now);
+        let total_written: u64 = left.iter().map(|process| bytes_written(*process)).sum();
+        if total_written != self.written {
+            (self.written, self.last_write_ms) = (total_written, now);
         }
         let (idle_ms, total_ms) = (now - self.last_write_ms, now - self.began_ms);
         let is_over = DETACHED.is_over(idle_ms, total_ms)

@@ -89,7 +89,7 @@ fn start_and_reap(
         }
     }
     wire::send(monitor, &FromInside::Started, &[]).named("send to monitor")?;
-    let mut ended: Option<(SandboxExit, OutputDrain)> = None;
+    let mut exit_state: Option<(SandboxExit, OutputDrain)> = None;
     // Nobody waits for the rest of a terminal's output, or for that of a command that was stopped.
     let mut drains = !spec.terminal;
     loop {
@@ -106,7 +106,7 @@ fn start_and_reap(
                 },
             ),
         ];
-        let pause_ms = match ended {
+        let pause_ms = match exit_state {
             Some(_) => Some(drain::SAMPLE_MS),
             None => meter.as_ref().map(MemoryMeter::pause_ms),
         };
@@ -142,10 +142,10 @@ fn start_and_reap(
                 continue;
             }
             if let Some(exit) = reap(command) {
-                ended.get_or_insert_with(|| (exit, OutputDrain::new(spec.boot.is_some())));
+                exit_state.get_or_insert_with(|| (exit, OutputDrain::new(spec.boot.is_some())));
             }
         }
-        if let Some((exit, drain)) = &mut ended
+        if let Some((exit, drain)) = &mut exit_state
             && (!drains || drain.is_finished())
         {
             let report = watch.map(ServiceWatch::finish);
@@ -156,13 +156,13 @@ fn start_and_reap(
 
 /// Reaps all dead children. Returns the command's exit status if it was among them.
 fn reap(command: Pid) -> Option<SandboxExit> {
-    let mut ended = None;
+    let mut exit_state = None;
     while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
         if pid == command {
-            ended = Some(SandboxExit::from(status));
+            exit_state = Some(SandboxExit::from(status));
         }
     }
-    ended
+    exit_state
 }
 
 /// Runs in the child, which becomes the command. Returns only if the command could not be executed,

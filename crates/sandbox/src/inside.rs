@@ -279,12 +279,12 @@ fn enter_root(spec: &SandboxSpec, stage: &StagedMounts) -> Result<(), SyscallErr
             // The options name the layers relative to the staging folder.
             rustix::process::chdir(&stage.folder).at("chdir", &stage.folder)?;
             let data = std::ffi::CString::new(options.as_str()).unwrap_or_default();
-            let shown = match &spec.root {
+            let root_path = match &spec.root {
                 SandboxRoot::Overlay(overlay) => &overlay.upper,
                 SandboxRoot::Dir(dir) => dir,
             };
             rustix::mount::mount("overlay", &root, "overlay", MountFlags::empty(), &*data)
-                .at("mount overlay with upper", shown)
+                .at("mount overlay with upper", root_path)
                 .map_err(|fault| fault.hint("the kernel's log has details; the directory's file system must support user.* attributes"))?;
         }
         // Add our own mount over the staged one, which is locked in place.

@@ -479,14 +479,14 @@ async fn first_bytes(
     let Some(mut stream) = stream else {
         return Ok(Vec::new());
     };
-    let mut kept = Vec::new();
+    let mut buffer = Vec::new();
     (&mut stream)
         .take(keep as u64)
-        .read_to_end(&mut kept)
+        .read_to_end(&mut buffer)
         .await
         .map_err(SandboxError::Output)?;
     tokio::io::copy(&mut stream, &mut tokio::io::sink())
         .await
         .map_err(SandboxError::Output)?;
-    Ok(kept)
+    Ok(buffer)
 }

@@ -59,7 +59,7 @@ fn serve() -> Result<(), SyscallError> {
             "no memory file",
         ));
     };
-    let ended = match message {
+    let outcome = match message {
         ToMonitor::Begin => {
             let order: LaunchRequest = wire::read_memory_file(order).named("read the order")?;
             run_sandbox(&order, &launcher)
@@ -70,7 +70,7 @@ fn serve() -> Result<(), SyscallError> {
         }
         ToMonitor::Signal(_) | ToMonitor::Kill => return Ok(()),
     };
-    let last = match ended {
+    let last = match outcome {
         Ok(exit) => FromMonitor::Ended(exit),
         Err(fault) => FromMonitor::Failed(fault),
     };
@@ -283,13 +283,13 @@ impl<'a> MonitorLoop<'a> {
     }
 
     fn report_start(&mut self) -> Result<(), SyscallError> {
-        let mut given = std::mem::take(&mut self.network);
+        let mut passed_fds = std::mem::take(&mut self.network);
         let message = FromMonitor::Started {
             init_pid: self.child.as_raw_nonzero().get(),
             terminal: self.terminal.is_some(),
         };
-        given.extend(self.terminal.take());
-        let fds: Vec<_> = given.iter().map(AsFd::as_fd).collect();
+        passed_fds.extend(self.terminal.take());
+        let fds: Vec<_> = passed_fds.iter().map(AsFd::as_fd).collect();
         match wire::send(self.launcher, &message, &fds) {
             // The launcher is gone; the next loop iteration detects that.
             Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),

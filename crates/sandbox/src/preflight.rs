@@ -125,9 +125,9 @@ pub async fn run(
         exe: exe.into(),
         source,
     };
-    let asked = serde_json::to_string(&request).map_err(PreflightError::Answer)?;
+    let request_json = serde_json::to_string(&request).map_err(PreflightError::Answer)?;
     let mut helper = tokio::process::Command::new(exe)
-        .args(["internal", "preflight", &asked])
+        .args(["internal", "preflight", &request_json])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .kill_on_drop(true)

@@ -223,12 +223,12 @@ impl EgressHandle {
 
     /// The last refusals, oldest first.
     pub fn refusals(&self) -> Vec<RefusedDestination> {
-        let kept = self
+        let refusals = self
             .shared
             .refusals
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        kept.iter().cloned().collect()
+        refusals.iter().cloned().collect()
     }
 }
 
@@ -391,11 +391,11 @@ impl ProxyState {
         self.refused.fetch_add(1, Ordering::Relaxed);
         warn!(destination = %refused.destination, address = %refused.address, why = %refused.why,
             "a step may not connect to that address");
-        let mut kept = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if kept.len() == KEPT_REFUSALS {
-            kept.pop_front();
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.len() == KEPT_REFUSALS {
+            refusals.pop_front();
         }
-        kept.push_back(refused);
+        refusals.push_back(refused);
     }
 }
 
@@ -472,7 +472,7 @@ fn destination(uri: &Uri, default: Option<u16>) -> Result<ProxyDestination, (Sta
 
 /// Removes hop-by-hop headers, including those named in `Connection`.
 fn strip_hop_by_hop(headers: &mut http::HeaderMap) {
-    let named: Vec<HeaderName> = headers
+    let connection_headers: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
         .filter_map(|value| value.to_str().ok())
@@ -488,7 +488,7 @@ fn strip_hop_by_hop(headers: &mut http::HeaderMap) {
         HeaderName::from_static("keep-alive"),
         HeaderName::from_static("upgrade"),
     ];
-    for name in named.into_iter().chain(always) {
+    for name in connection_headers.into_iter().chain(always) {
         headers.remove(name);
     }
 }

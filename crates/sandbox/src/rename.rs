@@ -105,8 +105,8 @@ fn make_movable(path: &Path, root: &Path) -> io::Result<()> {
 /// and the error tells whether the source was the obstacle.
 fn is_movable(folder: &Path, root: &Path, device: u64) -> io::Result<bool> {
     let is_occupied = |other: &PathBuf| {
-        let found = other.symlink_metadata();
-        found.is_ok_and(|found| found.is_dir() && found.dev() == device)
+        let metadata = other.symlink_metadata();
+        metadata.is_ok_and(|metadata| metadata.is_dir() && metadata.dev() == device)
             && fs::read_dir(other).is_ok_and(|mut entries| entries.next().is_some())
     };
     let others = NEVER_EMPTY.iter().map(|name| root.join(name));

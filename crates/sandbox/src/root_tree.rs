@@ -301,18 +301,18 @@ impl RootTree {
             Err(rustix::io::Errno::NOENT) => return Ok(Vec::new()),
             other => other?,
         };
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for entry in rustix::fs::Dir::read_from(&folder)? {
             let entry = entry?;
             let Ok(name) = entry.file_name().to_str() else {
                 continue;
             };
             if name != "." && name != ".." {
-                found.push((name.to_owned(), entry.file_type()));
+                entries.push((name.to_owned(), entry.file_type()));
             }
         }
-        found.sort_by(|left, right| left.0.cmp(&right.0));
-        Ok(found)
+        entries.sort_by(|left, right| left.0.cmp(&right.0));
+        Ok(entries)
     }
 
     /// The target of a symbolic link; `None` for anything else.

@@ -116,7 +116,7 @@ pub(super) fn install_filter(pinned: bool, is_guarded: bool) -> io::Result<()> {
         filter: filter.as_mut_ptr(),
     };
     // SAFETY: the program and its filter live until the call returns; the kernel copies both.
-    let done = unsafe {
+    let status = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
             libc::SECCOMP_SET_MODE_FILTER,
@@ -124,7 +124,7 @@ pub(super) fn install_filter(pinned: bool, is_guarded: bool) -> io::Result<()> {
             &raw const program,
         )
     };
-    if done == 0 {
+    if status == 0 {
         return Ok(());
     }
     let error = io::Error::last_os_error();

@@ -158,8 +158,9 @@ impl ServiceWatch {
         let mut call = unsafe { mem::zeroed::<libc::seccomp_notif>() };
         let listener = self.listener.as_raw_fd();
         // SAFETY: the structure is the one that the request fills.
-        let got = unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call) };
-        if got != 0 {
+        let status =
+            unsafe { libc::ioctl(listener, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call) };
+        if status != 0 {
             // The calling process was killed in the meantime.
             return;
         }
@@ -324,18 +325,18 @@ fn is_service_socket(socket: &Path) -> bool {
 
 /// Whether a socket is bound there now.
 fn is_served(socket: &Path) -> bool {
-    let Ok(wanted) = socket.canonicalize() else {
+    let Ok(socket_path) = socket.canonicalize() else {
         return false;
     };
     let bound = fs::read_to_string("/proc/self/net/unix").unwrap_or_default();
     let paths = bound
         .lines()
         .filter_map(|line| line.split_whitespace().nth(7));
-    let mut named = paths.filter(|path| Path::new(path).file_name() == wanted.file_name());
-    named.any(|path| {
+    let mut matches = paths.filter(|path| Path::new(path).file_name() == socket_path.file_name());
+    matches.any(|path| {
         Path::new(path)
             .canonicalize()
-            .is_ok_and(|path| path == wanted)
+            .is_ok_and(|path| path == socket_path)
     })
 }
 

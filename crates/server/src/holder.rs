@@ -47,7 +47,7 @@ fn listening_on(line: &str, port: u16) -> Option<u64> {
 
 /// The process that has the socket open, if we have permission to inspect it.
 fn owner(inode: u64) -> Option<(u32, String)> {
-    let wanted = format!("socket:[{inode}]");
+    let link_target = format!("socket:[{inode}]");
     fs::read_dir("/proc")
         .ok()?
         .flatten()
@@ -56,7 +56,7 @@ fn owner(inode: u64) -> Option<(u32, String)> {
             let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
             let fds = fs::read_dir(entry.path().join("fd")).ok()?;
             let holds = fds.flatten().any(|fd| {
-                fs::read_link(fd.path()).is_ok_and(|target| target == Path::new(&wanted))
+                fs::read_link(fd.path()).is_ok_and(|target| target == Path::new(&link_target))
             });
             holds.then(|| {
                 let command = fs::read_to_string(entry.path().join("comm")).unwrap_or_default();

@@ -461,18 +461,18 @@ impl ServedConnection {
                 .initial_connection_window_size(WORKER_WINDOW);
         }
         let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let ended = tokio::select! {
-            ended = serving.as_mut() => ended,
+        let result = tokio::select! {
+            result = serving.as_mut() => result,
             () = shutdown.cancelled() => {
                 // Send GOAWAY and `connection: close`, and let open streams finish.
                 serving.as_mut().graceful_shutdown();
                 match timeout(&*clock, limits.drain.duration(), serving.as_mut()).await {
-                    Ok(ended) => ended,
+                    Ok(result) => result,
                     Err(_) => Ok(()),
                 }
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             // Clients routinely disconnect mid-request.
             debug!(error = %error, "A connection ended with an error.");
         }
@@ -540,7 +540,7 @@ impl Service<Request<Incoming>> for CountedRouter {
         let kind = if grpc { "grpc" } else { "page" };
         let call = grpc.then(|| request.uri().path().to_owned());
         let (clock, counts) = (self.clock.clone(), self.counts.clone());
-        let begun = clock.monotonic();
+        let started_at = clock.monotonic();
         let path = request.uri().path();
         let short = self.shortcut.as_ref();
         let answer = match short.filter(|short| path.starts_with(short.prefix)) {
@@ -560,7 +560,7 @@ impl Service<Request<Incoming>> for CountedRouter {
             counts
                 .seconds
                 .with(&[kind])
-                .observe(clock.monotonic().saturating_sub(begun));
+                .observe(clock.monotonic().saturating_sub(started_at));
             Ok(match call {
                 Some(path) => grpc::counted(answer, path, counts.calls.clone()),
                 None => answer,

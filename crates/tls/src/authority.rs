@@ -117,10 +117,11 @@ impl CertificateAuthority {
         let mut params = params(&name, now, now + life)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let made = params
+        let signed_certificate = params
             .self_signed(&key.signer()?)
             .map_err(IssueError::Sign)?;
-        let certificate = Certificate::read(made.der()).map_err(IssueError::ReadBack)?;
+        let certificate =
+            Certificate::read(signed_certificate.der()).map_err(IssueError::ReadBack)?;
         CertificateAuthority::open(certificate, key)
     }
 
@@ -272,8 +273,8 @@ impl CertificateAuthority {
             self.certificate.not_after(),
         )?;
         let issuer: Issuer<'_, KeySigner> = Issuer::new(own, self.key.signer()?);
-        let made = params.signed_by(key, &issuer).map_err(IssueError::Sign)?;
-        Certificate::read(made.der()).map_err(IssueError::ReadBack)
+        let certificate = params.signed_by(key, &issuer).map_err(IssueError::Sign)?;
+        Certificate::read(certificate.der()).map_err(IssueError::ReadBack)
     }
 }
 

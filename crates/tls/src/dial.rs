@@ -373,8 +373,8 @@ impl AsyncWrite for DialedStream {
         match self.get_mut() {
             DialedStream::Plain(tcp) => Pin::new(tcp).poll_write(cx, buf),
             DialedStream::Tls(tls) => {
-                let written = ready!(Pin::new(&mut tls.stream).poll_write(cx, buf));
-                Poll::Ready(written.map_err(|error| tls.explain(error)))
+                let bytes_written = ready!(Pin::new(&mut tls.stream).poll_write(cx, buf));
+                Poll::Ready(bytes_written.map_err(|error| tls.explain(error)))
             }
         }
     }
@@ -401,8 +401,8 @@ impl AsyncWrite for DialedStream {
         match self.get_mut() {
             DialedStream::Plain(tcp) => Pin::new(tcp).poll_write_vectored(cx, bufs),
             DialedStream::Tls(tls) => {
-                let written = ready!(Pin::new(&mut tls.stream).poll_write_vectored(cx, bufs));
-                Poll::Ready(written.map_err(|error| tls.explain(error)))
+                let bytes_written = ready!(Pin::new(&mut tls.stream).poll_write_vectored(cx, bufs));
+                Poll::Ready(bytes_written.map_err(|error| tls.explain(error)))
             }
         }
     }

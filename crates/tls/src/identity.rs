@@ -381,19 +381,19 @@ fn load(options: &IdentityOptions) -> Result<LoadedCertificates, TlsIdentityErro
     verify_own_chain(&path, &callers, &chain, &clock)?;
 
     // Servers also present the root, because a joining worker knows only its key hash.
-    let mut shown = ders(&chain);
-    shown.extend(signing_root(&chain, &roots).map(|root| root.der().clone()));
+    let mut presented_chain = ders(&chain);
+    presented_chain.extend(signing_root(&chain, &roots).map(|root| root.der().clone()));
     let mut farm = server(&provider, &clock, true)
         .map_err(setup)?
         .with_client_cert_verifier(callers.clone())
-        .with_single_cert(shown.clone(), key.for_tls())
+        .with_single_cert(presented_chain.clone(), key.for_tls())
         .map_err(setup)?;
     farm.alpn_protocols = vec![HTTP_2.to_vec()];
     farm.ticketer = ring::Ticketer::new().map_err(setup)?;
     let people_certificate = people.as_ref().map(|(_, chain)| chain[0].clone());
     let (people_chain, people_key) = match &people {
         Some((key, chain)) => (ders(chain), key.for_tls()),
-        None => (shown, key.for_tls()),
+        None => (presented_chain, key.for_tls()),
     };
     let mut people = server(&provider, &clock, false)
         .map_err(setup)?
@@ -497,14 +497,14 @@ fn read_pair(path: &Path) -> Result<(PrivateKey, Vec<Certificate>), TlsIdentityE
 
 fn check_name(
     path: &Path,
-    shown: &Certificate,
+    certificate: &Certificate,
     options: &IdentityOptions,
 ) -> Result<CertificateName, TlsIdentityError> {
     let unfit = |what: String| TlsIdentityError::Unfit {
         path: path.to_owned(),
         what,
     };
-    let Some(name) = shown.name() else {
+    let Some(name) = certificate.name() else {
         return Err(unfit(
             "has no farm identity: `oast operator pki show` shows its contents".to_owned(),
         ));
@@ -524,11 +524,11 @@ fn check_name(
             name.farm()
         )));
     }
-    if let Some(wanted) = &options.name
-        && wanted != name.name()
+    if let Some(expected_name) = &options.name
+        && expected_name != name.name()
     {
         return Err(unfit(format!(
-            "belongs to {}, but this process is configured as `{wanted}`",
+            "belongs to {}, but this process is configured as `{expected_name}`",
             name.short()
         )));
     }

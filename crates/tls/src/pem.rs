@@ -202,7 +202,7 @@ impl PemBundle {
             Some(_) => SECRET_MODE,
             None => PUBLIC_MODE,
         };
-        let written = (|| {
+        let write_result = (|| {
             let mut options = OpenOptions::new();
             let mut file = options
                 .write(true)
@@ -214,11 +214,11 @@ impl PemBundle {
             place(&draft)?;
             File::open(folder)?.sync_all()
         })();
-        if written.is_err() {
+        if write_result.is_err() {
             // The temporary file may not exist, and a failure to remove it cannot be handled.
             let _ = fs::remove_file(&draft);
         }
-        written.map_err(failed)
+        write_result.map_err(failed)
     }
 }
 
@@ -227,11 +227,11 @@ impl PemBundle {
 /// # Errors
 /// [`FileError::Write`].
 pub fn create_key_directory(path: &Path) -> Result<(), FileError> {
-    let made = fs::DirBuilder::new()
+    let create_result = fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(path);
-    made.map_err(|err| FileError::Write {
+    create_result.map_err(|err| FileError::Write {
         path: path.to_owned(),
         err,
     })

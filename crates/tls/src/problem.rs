@@ -158,19 +158,19 @@ impl CertificateProblem {
     /// Converts a rustls error about the peer's certificate.
     pub(crate) fn of_certificate(
         error: &Error,
-        shown: Option<&Certificate>,
+        certificate: Option<&Certificate>,
         called: Option<&str>,
         ours: Option<&CertificateName>,
         now: Timestamp,
     ) -> CertificateProblem {
-        let whose = describe_owner(shown);
+        let whose = describe_owner(certificate);
         let Error::InvalidCertificate(error) = error else {
             return CertificateProblem::Certificate {
                 whose,
                 why: error.to_string(),
             };
         };
-        let Some(shown) = shown else {
+        let Some(certificate) = certificate else {
             return CertificateProblem::Certificate {
                 whose,
                 why: error.to_string(),
@@ -180,19 +180,19 @@ impl CertificateProblem {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 CertificateProblem::Expired {
                     whose,
-                    at: shown.not_after(),
+                    at: certificate.not_after(),
                     now,
                 }
             }
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 CertificateProblem::NotYet {
                     whose,
-                    at: shown.not_before(),
+                    at: certificate.not_before(),
                     now,
                 }
             }
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                match (shown.name(), ours) {
+                match (certificate.name(), ours) {
                     // The certificate's claims are unverified, but they explain the rejection.
                     (Some(theirs), Some(ours)) if theirs.farm() != ours.farm() => {
                         CertificateProblem::Farm {
@@ -203,7 +203,7 @@ impl CertificateProblem {
                     }
                     (theirs, ours) => CertificateProblem::Authority {
                         whose,
-                        signer: shown.issuer_name().to_owned(),
+                        signer: certificate.issuer_name().to_owned(),
                         way_out: unknown_authority_hint(theirs.as_ref(), ours),
                     },
                 }
@@ -212,7 +212,7 @@ impl CertificateProblem {
                 CertificateProblem::Host {
                     whose,
                     host: called.unwrap_or("that was called").to_owned(),
-                    hosts: match shown.hosts() {
+                    hosts: match certificate.hosts() {
                         [] => "none".to_owned(),
                         hosts => hosts.join(", "),
                     },
@@ -272,8 +272,8 @@ fn unknown_authority_hint(
 }
 
 /// Describes a certificate by its owner, for messages.
-pub(crate) fn describe_owner(shown: Option<&Certificate>) -> String {
-    match shown.map(|shown| (shown.name(), shown.subject_name())) {
+pub(crate) fn describe_owner(certificate: Option<&Certificate>) -> String {
+    match certificate.map(|certificate| (certificate.name(), certificate.subject_name())) {
         None => "a certificate that cannot be read".to_owned(),
         Some((Some(name), _)) => format!("the certificate of {name}"),
         Some((None, "")) => "a certificate without a name".to_owned(),
@@ -283,7 +283,7 @@ pub(crate) fn describe_owner(shown: Option<&Certificate>) -> String {
 
 /// Explains an alert from the peer.
 fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
-    let shown = match own {
+    let description = match own {
         Some(own) => format!(
             "{} (signed by `{}`, valid from {} to {})",
             describe_owner(Some(own)),
@@ -295,18 +295,18 @@ fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
     };
     match alert {
         AlertDescription::CertificateExpired => format!(
-            "the peer reports that the certificate has expired or is not yet valid; it rejected {shown}: renew it, or compare both clocks"
+            "the peer reports that the certificate has expired or is not yet valid; it rejected {description}: renew it, or compare both clocks"
         ),
         AlertDescription::UnknownCA => format!(
-            "the peer does not trust the certificate's issuer; it rejected {shown}: both must belong to the same farm, and its ca.pem must hold this authority"
+            "the peer does not trust the certificate's issuer; it rejected {description}: both must belong to the same farm, and its ca.pem must hold this authority"
         ),
         AlertDescription::AccessDenied => format!(
-            "the peer does not accept this certificate; it rejected {shown}: its log shows why (another farm, or a role that may not do this)"
+            "the peer does not accept this certificate; it rejected {description}: its log shows why (another farm, or a role that may not do this)"
         ),
         AlertDescription::CertificateRequired => format!(
-            "the peer requires a certificate; it rejected {shown}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
+            "the peer requires a certificate; it rejected {description}: join the worker (`oast worker --join`), or issue one (`oast operator pki issue member`)"
         ),
-        other => format!("the peer rejected {shown}: {other:?}; its log shows why"),
+        other => format!("the peer rejected {description}: {other:?}; its log shows why"),
     }
 }
 
@@ -316,12 +316,12 @@ fn refusal(alert: AlertDescription, own: Option<&Certificate>) -> String {
 /// root or that member's own issuer signed it, so that one member's issuer cannot create another
 /// member.
 pub(crate) fn check_identity(
-    shown: &Certificate,
+    certificate: &Certificate,
     signers: &[Certificate],
     ours: &CertificateName,
 ) -> Result<CertificateName, CertificateProblem> {
-    let whose = describe_owner(Some(shown));
-    let Some(name) = shown.name() else {
+    let whose = describe_owner(Some(certificate));
+    let Some(name) = certificate.name() else {
         return Err(CertificateProblem::Certificate {
             whose,
             why: "it carries no oast:// name, so it has no farm identity".to_owned(),
@@ -344,7 +344,7 @@ pub(crate) fn check_identity(
     if name.role() == CertificateRole::Member {
         let foreign = signers
             .iter()
-            .filter(|signer| shown.names_as_issuer(signer) && !signer.is_root())
+            .filter(|signer| certificate.names_as_issuer(signer) && !signer.is_root())
             .any(|signer| {
                 let own =
                     CertificateName::new(name.farm(), CertificateRole::Issuer, name.name()).ok();
@@ -355,7 +355,7 @@ pub(crate) fn check_identity(
                 whose,
                 why: format!(
                     "it was signed by `{}`, but a member's certificate must be signed by the root or by the member's own issuer",
-                    shown.issuer_name()
+                    certificate.issuer_name()
                 ),
             });
         }

@@ -148,10 +148,10 @@ pub async fn keep_renewed(
     let renewals = identity.metrics().counters(Metric::TlsRenewals);
     let mut pause = PAUSE;
     let mut retry_at = None;
-    let mut said = String::new();
+    let mut last_message = String::new();
     loop {
         if identity.changed() {
-            reload(&identity, &mut said);
+            reload(&identity, &mut last_message);
         }
         let current = identity.current();
         let now = clock.wall();
@@ -193,10 +193,10 @@ pub async fn keep_renewed(
     }
 }
 
-fn reload(identity: &TlsIdentity, said: &mut String) {
+fn reload(identity: &TlsIdentity, last_message: &mut String) {
     match identity.reload() {
         Ok(()) => {
-            said.clear();
+            last_message.clear();
             let current = identity.current();
             let until = current.certificate().not_after();
             info!(name = %current.name(), %until, "The certificate files have changed; the new ones are in use.");
@@ -204,9 +204,9 @@ fn reload(identity: &TlsIdentity, said: &mut String) {
         Err(err) => {
             // Files that are replaced one at a time may be briefly inconsistent.
             let text = chain(&err).to_string();
-            if *said != text {
+            if *last_message != text {
                 error!(error = %text, "The certificate files have changed and cannot be used; the old ones stay in use.");
-                *said = text;
+                *last_message = text;
             }
         }
     }

@@ -68,10 +68,10 @@ pub fn check(request: &[u8]) -> Result<PublicKey, RequestError> {
     body.value(der::INTEGER)?;
     body.value(der::SEQUENCE)?;
     let key = PublicKey::read(body.value_with_header(der::SEQUENCE)?)?;
-    let known = ring::default_provider().signature_verification_algorithms;
-    let verifier = known.all.iter().find(|known| {
-        known.public_key_alg_id().as_ref() == key.algorithm_id()
-            && known.signature_alg_id().as_ref() == algorithm
+    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let verifier = algorithms.all.iter().find(|algorithms| {
+        algorithms.public_key_alg_id().as_ref() == key.algorithm_id()
+            && algorithms.signature_alg_id().as_ref() == algorithm
             // Ed25519 uses the same algorithm identifier for signatures and keys.
             && (algorithm == ECDSA_SHA256 || algorithm == key.algorithm_id())
     });

@@ -174,8 +174,8 @@ fn check_signature(
     let mut key = DerReader::new(signer.public_key()).inside(der::SEQUENCE)?;
     let key_kind = key.value(der::SEQUENCE)?;
     let key = key.bits()?;
-    let known = default_provider().signature_verification_algorithms.mapping;
-    let is_valid = known
+    let known_algorithms = default_provider().signature_verification_algorithms.mapping;
+    let is_valid = known_algorithms
         .iter()
         .filter(|(scheme, _)| schemes.contains(scheme))
         .flat_map(|(_, algorithms)| algorithms.iter())

@@ -30,8 +30,8 @@ pub(crate) async fn capture_problem<T>(
     handshake: impl Future<Output = T>,
 ) -> (T, Option<CertificateProblem>) {
     NOTE.scope(RefCell::new(None), async {
-        let done = handshake.await;
-        (done, NOTE.with(RefCell::take))
+        let result = handshake.await;
+        (result, NOTE.with(RefCell::take))
     })
     .await
 }
@@ -54,10 +54,15 @@ fn admit(
     ours: &CertificateName,
     now: UnixTime,
 ) -> Result<CertificateName, Error> {
-    let shown = Certificate::read(end).ok();
+    let certificate = Certificate::read(end).ok();
     if let Err(error) = checked {
-        let problem =
-            CertificateProblem::of_certificate(&error, shown.as_ref(), called, Some(ours), at(now));
+        let problem = CertificateProblem::of_certificate(
+            &error,
+            certificate.as_ref(),
+            called,
+            Some(ours),
+            at(now),
+        );
         record_problem(problem);
         return Err(match error {
             // The root has the same name but another key. Report an unknown CA to the peer instead
@@ -72,17 +77,17 @@ fn admit(
         .iter()
         .filter_map(|der| Certificate::read(der).ok())
         .collect();
-    let judged = match &shown {
+    let verdict = match &certificate {
         // An intermediate that cannot be parsed might be the signer.
-        Some(shown) if signers.len() == intermediates.len() => {
-            check_identity(shown, &signers, ours)
+        Some(certificate) if signers.len() == intermediates.len() => {
+            check_identity(certificate, &signers, ours)
         }
         _ => Err(CertificateProblem::Certificate {
-            whose: super::problem::describe_owner(shown.as_ref()),
+            whose: super::problem::describe_owner(certificate.as_ref()),
             why: "its chain holds a certificate that cannot be read".to_owned(),
         }),
     };
-    judged.map_err(|problem| {
+    verdict.map_err(|problem| {
         record_problem(problem);
         Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure)
     })
@@ -295,15 +300,15 @@ impl ServerCertVerifier for ExternalVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let checked = self.check(end_entity, intermediates, server_name, now);
         if let Err(error) = checked {
-            let shown = Certificate::read(end_entity).ok();
+            let certificate = Certificate::read(end_entity).ok();
             let called = server_name.to_str();
             let problem = match (&self.trust, &error) {
                 (
                     ExternalTrust::Pin(pin),
                     Error::InvalidCertificate(CertificateError::UnknownIssuer),
                 ) => CertificateProblem::Authority {
-                    whose: super::problem::describe_owner(shown.as_ref()),
-                    signer: shown
+                    whose: super::problem::describe_owner(certificate.as_ref()),
+                    signer: certificate
                         .as_ref()
                         .map_or("?", Certificate::issuer_name)
                         .to_owned(),
@@ -313,7 +318,7 @@ impl ServerCertVerifier for ExternalVerifier {
                 },
                 _ => CertificateProblem::of_certificate(
                     &error,
-                    shown.as_ref(),
+                    certificate.as_ref(),
                     Some(&called),
                     None,
                     at(now),
@@ -331,8 +336,8 @@ impl ServerCertVerifier for ExternalVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, dss, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
     }
 
     fn verify_tls13_signature(
@@ -341,8 +346,8 @@ impl ServerCertVerifier for ExternalVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let known = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, known)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

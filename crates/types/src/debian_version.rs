@@ -34,8 +34,8 @@ impl VersionRelation {
     }
 
     /// Whether `version RELATION wanted` holds.
-    pub fn holds(self, version: &str, wanted: &str) -> bool {
-        let order = compare(version, wanted);
+    pub fn holds(self, version: &str, required_version: &str) -> bool {
+        let order = compare(version, required_version);
         match self {
             Self::Less => order.is_lt(),
             Self::LessOrEqual => order.is_le(),

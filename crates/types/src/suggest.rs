@@ -8,18 +8,18 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     if word.len() > WORD_MAX {
         return None;
     }
-    let wanted = fold(word);
-    if wanted.is_empty() {
+    let folded_word = fold(word);
+    if folded_word.is_empty() {
         return None;
     }
-    let allowed = match wanted.len() {
+    let allowed = match folded_word.len() {
         0..=3 => 1,
         4..=7 => 2,
         _ => 3,
     };
     candidates
         .into_iter()
-        .map(|candidate| (distance(&wanted, &fold(candidate)), candidate))
+        .map(|candidate| (distance(&folded_word, &fold(candidate)), candidate))
         .filter(|(distance, candidate)| {
             *distance <= allowed && *distance < candidate.chars().count()
         })

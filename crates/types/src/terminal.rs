@@ -86,8 +86,9 @@ fn control(text: &str) -> Option<(Option<&str>, &str)> {
                 return Some((None, ""));
             };
             let (codes, after) = (&inner[..end], &inner[end + 1..]);
-            let known = |letter: char| letter.is_ascii_digit() || letter == ';' || letter == ':';
-            let look = inner[end..].starts_with('m') && codes.chars().all(known);
+            let is_parameter =
+                |letter: char| letter.is_ascii_digit() || letter == ';' || letter == ':';
+            let look = inner[end..].starts_with('m') && codes.chars().all(is_parameter);
             Some((look.then_some(codes), after))
         }
         // A title, a link or a terminal command: skip to its terminator.

@@ -85,8 +85,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     let is_usual = rest.bytes().all(|b| b.is_ascii_lowercase())
         || text.bytes().all(|b| b.is_ascii_uppercase());
     let lower = text.to_ascii_lowercase();
-    let found = TRUTHS.iter().find(|(word, _)| *word == lower);
-    found.filter(|_| is_usual).map(|(_, truth)| *truth)
+    let entry = TRUTHS.iter().find(|(word, _)| *word == lower);
+    entry.filter(|_| is_usual).map(|(_, truth)| *truth)
 }
 
 /// The number before a unit, split into its integer and fractional digits.
@@ -236,8 +236,8 @@ fn span_unit(name: &str) -> Option<u64> {
         "ms" | "msec" | "msecs" | "millis" | "millisecond" | "milliseconds" => "ms",
         _ => return None,
     };
-    let found = SPAN_UNITS.iter().find(|(unit, _)| *unit == short);
-    found.map(|(_, scale)| *scale)
+    let entry = SPAN_UNITS.iter().find(|(unit, _)| *unit == short);
+    entry.map(|(_, scale)| *scale)
 }
 
 impl fmt::Display for TimeSpan {
@@ -294,10 +294,10 @@ impl FromStr for ByteSize {
         }
         let lower = unit.to_ascii_lowercase();
         let initial = lower.chars().next();
-        let known = SIZE_UNITS
+        let entry = SIZE_UNITS
             .iter()
             .find(|(name, _)| name.to_ascii_lowercase().chars().next() == initial);
-        let (name, shift) = *known.ok_or(UnitError::Size)?;
+        let (name, shift) = *entry.ok_or(UnitError::Size)?;
         let is_exact = unit == "B"
             || matches!(lower.as_str(), "byte" | "bytes")
             // `4gib` and Kubernetes' `4Gi` are unambiguous, but `4GB` and `4G` are not.

@@ -208,27 +208,25 @@ impl<'a> ActiveBake<'a> {
         channel: &ChannelName,
         by: &str,
     ) -> Result<&'a NamedImage, AttemptError> {
-        let found = self
-            .request
-            .images
-            .iter()
-            .find(|named| named.version.image == *image && named.channel == *channel);
-        let named = found.ok_or_else(|| {
+        let image_match = self.request.images.iter().find(|named_image| {
+            named_image.version.image == *image && named_image.channel == *channel
+        });
+        let named_image = image_match.ok_or_else(|| {
             let missing = NamedImage::describe_missing(&self.attempt.team, image, channel);
             AttemptError::failed(format!("{by} names {missing}"))
         })?;
-        if let Some(reason) = &named.revoked {
+        if let Some(reason) = &named_image.revoked {
             return Err(AttemptError::failed(format!(
                 "{by} names {image}@{channel}, whose version {} was revoked: {reason}; publish a new version of {image}",
-                named.version.number
+                named_image.version.number
             )));
         }
-        if named.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
+        if named_image.image.azure.is_some() && self.request.bake.engine != BakeEngine::AzureVm {
             return Err(AttemptError::failed(format!(
                 "{by} names {image}@{channel}, which was baked on Azure and whose files exist only there; set `engine: azure-vm`"
             )));
         }
-        let (required, actual) = (self.request.bake.arch, named.image.arch);
+        let (required, actual) = (self.request.bake.arch, named_image.image.arch);
         if required != actual {
             return Err(AttemptError::failed(format!(
                 "{by} names {image}@{channel}, which is for {}, but this bake is for {}",
@@ -236,7 +234,7 @@ impl<'a> ActiveBake<'a> {
                 required.as_str()
             )));
         }
-        Ok(named)
+        Ok(named_image)
     }
 
     /// The image that a step copies from.

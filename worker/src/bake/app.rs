@@ -165,11 +165,11 @@ fn checks(app: &ImageApp, daemon: GuestDaemon) -> String {
 fn daemon_for(daemon: Option<GuestDaemon>, arch: Arch) -> Result<GuestDaemon, AttemptError> {
     let daemon = daemon
         .ok_or_else(|| AttemptError::errored("this worker was built without the guest daemon"))?;
-    let wanted = match arch {
+    let arch_name = match arch {
         Arch::Amd64 => "x86_64",
         Arch::Arm64 => "aarch64",
     };
-    if daemon.architecture != wanted {
+    if daemon.architecture != arch_name {
         return Err(AttemptError::failed(format!(
             "`app` needs the guest daemon for {0}, but this worker's is for {1}; bake on a worker that runs on {0}, or change `bake.arch`",
             arch.as_str(),

@@ -118,14 +118,14 @@ pub(crate) fn open_folder(folder: &Utf8Path) -> Result<(), CacheError> {
 
 /// Moves the entries whose names `goes` selects out of a directory.
 pub(crate) fn clear(folder: &Utf8Path, goes: impl Fn(&[u8]) -> bool) -> Result<(), CacheError> {
-    let gone = folder.with_file_name(GONE);
+    let trash_dir = folder.with_file_name(GONE);
     for entry in fs::read_dir(folder).map_err(at("list", folder))? {
         let entry = entry.map_err(at("list", folder))?;
         if !goes(entry.file_name().as_encoded_bytes()) {
             continue;
         }
-        let aside = gone.join(format!("{:016x}", oast_daemon::random::number()));
-        fs::create_dir_all(&gone).map_err(at("make", &gone))?;
+        let aside = trash_dir.join(format!("{:016x}", oast_daemon::random::number()));
+        fs::create_dir_all(&trash_dir).map_err(at("make", &trash_dir))?;
         // The rename can fail if the directory is on a separate disk.
         if fs::rename(entry.path(), &aside).is_err() {
             let path = Utf8PathBuf::from(entry.path().to_string_lossy().into_owned());
@@ -138,8 +138,8 @@ pub(crate) fn clear(folder: &Utf8Path, goes: impl Fn(&[u8]) -> bool) -> Result<(
 /// Deletes the entries that [`open_folder`] and [`clear`] moved out of the directories in `parent`.
 /// Blocks until done or until `stop`, which can take minutes if a cache was full.
 pub(crate) fn empty_trash(parent: &Utf8Path, stop: &CancellationToken) {
-    let gone = parent.join(GONE);
-    for entry in gone.read_dir_utf8().into_iter().flatten().flatten() {
+    let trash_dir = parent.join(GONE);
+    for entry in trash_dir.read_dir_utf8().into_iter().flatten().flatten() {
         if stop.is_cancelled() {
             return;
         }
@@ -149,7 +149,7 @@ pub(crate) fn empty_trash(parent: &Utf8Path, stop: &CancellationToken) {
         }
     }
     // This removes the directory only if it is empty.
-    let _ = fs::remove_dir(&gone);
+    let _ = fs::remove_dir(&trash_dir);
 }
 
 /// For test instances. The caller that starts one keeps its layers pinned.
@@ -199,8 +199,8 @@ impl LayerCache {
 
     /// Keys of the cached layers, which the scheduler uses for locality.
     pub fn keys(&self) -> Vec<Digest> {
-        let known = self.known();
-        let here = known.values().filter(|layer| self.lru.has(&layer.root));
+        let layers = self.known();
+        let here = layers.values().filter(|layer| self.lru.has(&layer.root));
         here.map(|layer| layer.key).collect()
     }
 
@@ -211,21 +211,21 @@ impl LayerCache {
     /// A layer that this process has unpacked or verified against its index.
     fn get_verified(&self, manifest: Digest) -> Option<UnpackedLayer> {
         let layer = self.known().get(&manifest)?.clone();
-        let held = self.lru.pin(&layer.root)?;
+        let pin = self.lru.pin(&layer.root)?;
         Some(UnpackedLayer {
-            held: Some(held),
+            held: Some(pin),
             ..layer
         })
     }
 
     fn remember(&self, manifest: Digest, layer: &UnpackedLayer) {
-        let mut known = self.known();
-        known.retain(|_, layer| self.lru.has(&layer.root));
+        let mut layers = self.known();
+        layers.retain(|_, layer| self.lru.has(&layer.root));
         let layer = UnpackedLayer {
             held: None,
             ..layer.clone()
         };
-        known.insert(manifest, layer);
+        layers.insert(manifest, layer);
     }
 
     /// Returns a layer, unpacking it if needed. It stays pinned while the result lives. Concurrent
@@ -251,19 +251,19 @@ impl LayerCache {
                 return Ok(layer);
             }
         }
-        let made = unpack(&self.store, &record, &self.root(manifest), self.host_base)?;
-        for entry in made.skipped {
+        let unpacked_layer = unpack(&self.store, &record, &self.root(manifest), self.host_base)?;
+        for entry in unpacked_layer.skipped {
             debug!(
                 path = entry.path,
                 what = entry.what,
                 "An entry was skipped while unpacking a layer."
             );
         }
-        let placed = self.lru.place(CacheEntryKind::Layer, made.folder);
-        let held = placed.map_err(at("name a layer", &made.layer.root))?;
+        let placed = self.lru.place(CacheEntryKind::Layer, unpacked_layer.folder);
+        let pin = placed.map_err(at("name a layer", &unpacked_layer.layer.root))?;
         let layer = UnpackedLayer {
-            held: Some(held),
-            ..made.layer
+            held: Some(pin),
+            ..unpacked_layer.layer
         };
         self.remember(manifest, &layer);
         Ok(layer)
@@ -278,7 +278,7 @@ impl LayerCache {
         index: &Arc<LayerIndex>,
     ) -> Option<UnpackedLayer> {
         let root = self.root(manifest);
-        let held = self.lru.pin(&root)?;
+        let pin = self.lru.pin(&root)?;
         if let Err(damage) = verify(&root, index, self.host_base) {
             warn!(layer = %manifest, damage = %chain(&damage), "A cached layer is incomplete; unpacking it again.");
             self.lru.discard(&root);
@@ -289,7 +289,7 @@ impl LayerCache {
             content: record.content(),
             index: index.clone(),
             root,
-            held: Some(held),
+            held: Some(pin),
         };
         self.remember(manifest, &layer);
         Some(layer)
@@ -336,15 +336,15 @@ impl LayerCache {
             return Ok(());
         }
         let root = self.root(manifest);
-        let made = StagedPath::from_existing(folder, &root);
-        let made = made.verify(|folder| verify(folder, index, self.host_base))?;
-        let placed = self.lru.place(CacheEntryKind::Layer, made);
-        let held = placed.map_err(at("move a layer to", &root))?;
+        let staged_path = StagedPath::from_existing(folder, &root);
+        let staged_path = staged_path.verify(|folder| verify(folder, index, self.host_base))?;
+        let placed = self.lru.place(CacheEntryKind::Layer, staged_path);
+        let pin = placed.map_err(at("move a layer to", &root))?;
         let layer = UnpackedLayer {
             key: record.key,
             content: record.content(),
             index: index.clone(),
-            held: Some(held),
+            held: Some(pin),
             root,
         };
         self.remember(manifest, &layer);

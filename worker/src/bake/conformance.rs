@@ -290,7 +290,7 @@ where
         let golden = self
             .cold_bake(&self.request([random_step("golden")]))
             .await?;
-        let named = NamedImage {
+        let named_image = NamedImage {
             version: "golden:1".parse().expect("a valid version"),
             channel: "stable".parse().expect("a valid name"),
             image: golden.image()?.clone(),
@@ -299,9 +299,9 @@ where
         let mut request = self.request([random_step("derived")]);
         request.bake.from = BaseImage::Image {
             image: "golden".parse().expect("a valid name"),
-            channel: named.channel.clone(),
+            channel: named_image.channel.clone(),
         };
-        request.images = vec![named];
+        request.images = vec![named_image];
         let child = self.cold_bake(&request).await?;
         require!(child.executed == [1], child);
         require!(child.layers[0].manifest == golden.layers[1].manifest, child);

@@ -284,8 +284,8 @@ impl DiskCache {
             let path = Utf8PathBuf::from_path_buf(entry.path()).ok()?;
             (path.extension() == Some("json")).then_some(())?;
             let raw = path.with_extension("raw");
-            let made = read_metadata(&raw)?;
-            if made.disk != disk {
+            let built_disk = read_metadata(&raw)?;
+            if built_disk.disk != disk {
                 return None;
             }
             let pin = self.lru.pin(&raw)?;
@@ -301,18 +301,18 @@ impl DiskCache {
         let keys = self.keys(chain)?;
         let path = &self.path(keys[keys.len() - 1]);
         let _kept = self.lru.pin(path);
-        if let Some(made) = self
+        if let Some(built_disk) = self
             .cached_metadata(path)
             .filter(|_| has_expected_size(chain, path))
         {
             say("the disk for these layers is cached".to_owned());
-            if made.created == Some(chain.created) {
-                return Ok(made);
+            if built_disk.created == Some(chain.created) {
+                return Ok(built_disk);
             }
             let stored = StoredDisk {
-                blob: made.disk,
-                size: made.size,
-                digest: made.digest,
+                blob: built_disk.disk,
+                size: built_disk.size,
+                digest: built_disk.digest,
             };
             let save = |store: &ArtifactStore| self.save_metadata(store, chain, path, stored, say);
             return self.store.put_together(save)?;
@@ -320,19 +320,19 @@ impl DiskCache {
         self.report_eviction(&keys, say);
         let origin = self.find_origin(chain, &keys);
         let is_prepared = origin.as_ref().is_some_and(|origin| origin.path == *path);
-        let (_kept, known) = self.derive(chain, &keys, origin, DiskPurpose::Image, say)?;
+        let (_kept, known_content) = self.derive(chain, &keys, origin, DiskPurpose::Image, say)?;
         if is_prepared {
             ensure_bootable(chain, path)?;
         }
         // If the upload fails, the saved metadata names absent blobs and is ignored.
-        let made = self.store.put_together(|store| {
-            let stored = Self::store_disk(store, path, known)?;
+        let built_disk = self.store.put_together(|store| {
+            let stored = Self::store_disk(store, path, known_content)?;
             self.save_metadata(store, chain, path, stored, say)
         })??;
         // The entry has grown by its metadata.
         let _grown = self.lru.put(CacheEntryKind::Disk, path);
         self.remember_latest(&keys);
-        Ok(made)
+        Ok(built_disk)
     }
 
     /// Builds the chain's disk as a parent for other disks, unless a cached one leads to it. Blocks.
@@ -349,8 +349,9 @@ impl DiskCache {
             // It may be the previous disk, which is then not missing.
             self.latest().remove(&keys[0]);
         }
-        let (_kept, known) = self.derive(chain, &keys, origin, DiskPurpose::Parent, &|_| {})?;
-        Self::store_disk(&self.store, &self.path(keys[keys.len() - 1]), known).map(drop)
+        let (_kept, known_content) =
+            self.derive(chain, &keys, origin, DiskPurpose::Parent, &|_| {})?;
+        Self::store_disk(&self.store, &self.path(keys[keys.len() - 1]), known_content).map(drop)
     }
 
     fn latest(&self) -> MutexGuard<'_, BTreeMap<Digest, Digest>> {
@@ -377,15 +378,15 @@ impl DiskCache {
     }
 
     fn cached_metadata(&self, raw: &Utf8Path) -> Option<BuiltDisk> {
-        let made = read_metadata(raw)?;
+        let built_disk = read_metadata(raw)?;
         let BuiltDisk {
             disk,
             packages,
             bills: SbomDigests { cyclonedx, spdx },
             ..
-        } = made;
+        } = built_disk;
         let all = [disk, packages, cyclonedx, spdx];
-        self.store.has_in_farm(&all).then_some(made)
+        self.store.has_in_farm(&all).then_some(built_disk)
     }
 
     /// Puts a disk into the store and saves its chunk hashes next to it. For a patched disk, only
@@ -393,14 +394,16 @@ impl DiskCache {
     fn store_disk(
         store: &ArtifactStore,
         path: &Utf8Path,
-        known: KnownContent,
+        known_content: KnownContent,
     ) -> Result<StoredDisk, MakeError> {
         let file = File::open(path).map_err(at("open", path))?;
         let size = file.metadata().map_err(at("read", path))?.len();
-        let KnownContent { before, written } = known;
-        let known = before.as_ref().and_then(|values| values.manifest(size));
-        let stored = match known.zip(written) {
-            Some((known, written)) => store.put_changed_file(path, &known, &written)?,
+        let KnownContent { before, written } = known_content;
+        let known_content = before.as_ref().and_then(|values| values.manifest(size));
+        let stored = match known_content.zip(written) {
+            Some((known_content, written)) => {
+                store.put_changed_file(path, &known_content, &written)?
+            }
             None => store.put_sparse_file(path)?,
         };
         let manifest = store.manifest(stored.blob)?;
@@ -427,7 +430,7 @@ impl DiskCache {
     ) -> Result<BuiltDisk, MakeError> {
         let sbom = sbom::of_layers(store, &self.findings, chain, stored.digest)?;
         sbom.warnings.into_iter().for_each(say);
-        let made = BuiltDisk {
+        let built_disk = BuiltDisk {
             disk: stored.blob,
             size: stored.size,
             digest: stored.digest,
@@ -438,9 +441,9 @@ impl DiskCache {
         };
         // Like the hashes, this file need not be durable.
         let json = path.with_extension("json");
-        let text = serde_json::to_vec(&made).expect("a record has text keys only");
+        let text = serde_json::to_vec(&built_disk).expect("a record has text keys only");
         fs::write(&json, text).map_err(at("write", &json))?;
-        Ok(made)
+        Ok(built_disk)
     }
 }
 

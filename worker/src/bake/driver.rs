@@ -177,17 +177,17 @@ impl<'a> BakeDriver<'a> {
     /// Continues from the steps that earlier attempts finished. The ledger has their layers, and
     /// would reject another report for them.
     async fn resume(&mut self) -> Result<(), AttemptError> {
-        let done = &self.bake.request.done;
-        if let [base, .., last] = &done[..]
+        let finished_layers = &self.bake.request.done;
+        if let [base, .., last] = &finished_layers[..]
             && last.key != base.key
             && !self.backend.is_available(last).await?
         {
             return Err(AttemptError::errored(format!(
                 "the result of {} is not available to this worker; start a new run",
-                self.label(done.len() - 1)
+                self.label(finished_layers.len() - 1)
             )));
         }
-        for layer in done {
+        for layer in finished_layers {
             self.backend.push_layer(layer, true).await?;
             self.finished.push(layer.clone());
         }
@@ -204,16 +204,17 @@ impl<'a> BakeDriver<'a> {
         }
         let first = self.bake.request.bake.own_chain().first + from;
         let token = self.bake.attempt.lease.token;
-        let found = self.bake.context.finder.find(first, keys, token).await;
+        let cached_layers = self.bake.context.finder.find(first, keys, token).await;
         let context = self.bake.context;
         if context.store.is_cache() {
-            let manifests: Vec<Digest> = found.values().map(|layer| layer.manifest).collect();
+            let manifests: Vec<Digest> =
+                cached_layers.values().map(|layer| layer.manifest).collect();
             let store = context.store.clone();
             let check = move || whole_layers(&store, &manifests);
             let whole = context.tasks.blocking("find-layer", check).await;
             self.whole = Arc::new(whole.unwrap_or_default());
         }
-        self.farm_layers.extend(found);
+        self.farm_layers.extend(cached_layers);
     }
 
     /// The layers of the next steps, as far as they need no work. Empty if the very next step does.

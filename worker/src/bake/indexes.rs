@@ -56,11 +56,11 @@ impl LayerIndexes {
         store: &ArtifactStore,
         address: Digest,
     ) -> Result<Arc<IndexedLayer>, CacheError> {
-        let known = lock(&self.kept)
+        let cached_layer = lock(&self.kept)
             .iter()
-            .find(|(kept, _)| *kept == address)
+            .find(|(cache_entry, _)| *cache_entry == address)
             .map(|(_, layer)| layer.clone());
-        let layer = match known {
+        let layer = match cached_layer {
             Some(layer) => layer,
             None => {
                 let record = manifest::get(store, address)?;
@@ -71,15 +71,18 @@ impl LayerIndexes {
                 })
             }
         };
-        let mut kept = lock(&self.kept);
-        kept.retain(|(other, _)| *other != address);
-        let mut total: u64 = kept.iter().map(|(_, other)| other.record.entries).sum();
+        let mut cache_entry = lock(&self.kept);
+        cache_entry.retain(|(other, _)| *other != address);
+        let mut total: u64 = cache_entry
+            .iter()
+            .map(|(_, other)| other.record.entries)
+            .sum();
         while total + layer.record.entries > ENTRIES_MAX
-            && let Some((_, dropped)) = kept.pop_front()
+            && let Some((_, dropped)) = cache_entry.pop_front()
         {
             total -= dropped.record.entries;
         }
-        kept.push_back((address, layer.clone()));
+        cache_entry.push_back((address, layer.clone()));
         Ok(layer)
     }
 }
@@ -104,8 +107,8 @@ impl<'a> LayerFileHasher<'a> {
     /// # Errors
     /// The layer's data cannot be read.
     pub fn digest(&mut self, offset: u64, size: u64) -> Result<Digest, StoreError> {
-        if let Some(known) = lock(&self.layer.digests).get(&(offset, size)) {
-            return Ok(*known);
+        if let Some(cached_digest) = lock(&self.layer.digests).get(&(offset, size)) {
+            return Ok(*cached_digest);
         }
         let blob = self.layer.record.data;
         let data = match self.data.take() {

@@ -100,13 +100,13 @@ impl IsoInstaller<'_> {
         };
         let installing = async {
             tokio::select! {
-                ended = self.until_ended(&mut machine.sandbox, typing, pace) => ended,
+                outcome = self.until_ended(&mut machine.sandbox, typing, pace) => outcome,
                 err = files => Err(format!("its answers cannot be served: {err}")),
                 never = console.follow(self) => match never {},
             }
         };
         let limit = installation.timeout;
-        let ended = timeout(&**self.clock, limit.duration(), installing).await;
+        let outcome = timeout(&**self.clock, limit.duration(), installing).await;
         console.copy_to_log(self.attempt);
         for refused in egress.refusals() {
             self.log(format!(
@@ -114,12 +114,12 @@ impl IsoInstaller<'_> {
                 refused.destination, refused.why
             ));
         }
-        let ended = ended.unwrap_or_else(|_| {
+        let outcome = outcome.unwrap_or_else(|_| {
             Err(format!(
                 "the installer did not reboot its VM within {limit}"
             ))
         });
-        match ended {
+        match outcome {
             Ok(()) => Ok(place.files.join("disk")),
             Err(why) => Err(AttemptError::Failed {
                 reason: format!("{}: {why}", order.label),
@@ -136,19 +136,19 @@ impl IsoInstaller<'_> {
         let installation = order.installation;
         let firmware = (installation.firmware == VmFirmware::Uefi).then_some(FIRMWARE);
         vm::check(firmware, "installers")?;
-        let (made, disc, disk_bytes) = (place.clone(), order.disc.clone(), order.disk_bytes);
+        let (work_place, disc, disk_bytes) = (place.clone(), order.disc.clone(), order.disk_bytes);
         let preparing = move || {
             // The file is private to the worker, but QEMU runs as another user.
             fs::set_permissions(&disc, Permissions::from_mode(0o644))?;
-            prepare(&made, disk_bytes, firmware)
+            prepare(&work_place, disk_bytes, firmware)
         };
         let prepared = self.tasks.blocking("prepare-installer", preparing).await?;
         prepared
             .map_err(|err| AttemptError::errored(format!("prepare the installer's VM: {err}")))?;
         let mut spec = place.spec(arguments(installation));
-        let given = [(&order.disc, DISC), (&order.answers, ANSWERS)];
-        let given = given.map(|(from, to)| BindMount::read_only(from.as_std_path(), to));
-        spec.binds.extend(given);
+        let binds = [(&order.disc, DISC), (&order.answers, ANSWERS)];
+        let binds = binds.map(|(from, to)| BindMount::read_only(from.as_std_path(), to));
+        spec.binds.extend(binds);
         spec.addresses.push(NETWORK);
         let machine = self.hypervisor.start(place, spec).await?;
         self.log(match &machine.emulated {

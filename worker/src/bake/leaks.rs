@@ -90,9 +90,10 @@ impl ActiveBake<'_> {
             return Ok(());
         }
         let label = self.label(index);
-        let named = leaks.iter().take(NAMED_FILES_MAX);
-        let named = named.map(|leak| format!("secret {} in {}", leak.secret, leak.path));
-        let mut files = named.collect::<Vec<String>>().join(", ");
+        let listed_leaks = leaks.iter().take(NAMED_FILES_MAX);
+        let listed_leaks =
+            listed_leaks.map(|leak| format!("secret {} in {}", leak.secret, leak.path));
+        let mut files = listed_leaks.collect::<Vec<String>>().join(", ");
         if leaks.len() > NAMED_FILES_MAX {
             files.push_str(" and more");
         }
@@ -131,8 +132,11 @@ pub(super) fn find_leaks(root: &Path, secrets: &[WatchedSecret]) -> io::Result<V
                 let overlap = secrets.iter().map(|secret| secret.forms.longest()).max();
                 read_blocks(&entry.path(), overlap.unwrap_or(0), &mut search)?;
             }
-            let found = secrets.iter().zip(is_found).filter(|(_, found)| *found);
-            leaks.extend(found.map(|(secret, _)| SecretLeak {
+            let is_leaked = secrets
+                .iter()
+                .zip(is_found)
+                .filter(|(_, is_leaked)| *is_leaked);
+            leaks.extend(is_leaked.map(|(secret, _)| SecretLeak {
                 path: format!("/{}", path.display()),
                 secret: secret.name.clone(),
             }));

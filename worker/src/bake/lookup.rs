@@ -95,12 +95,12 @@ impl LayerLookup for RemoteLayerLookup {
         let Some(open) = open else {
             return LayerClaim::Free;
         };
-        let asked = wire::ClaimLayerRequest {
+        let wire_request = wire::ClaimLayerRequest {
             key: key.to_string(),
             token: token.as_u64(),
             step: u32::from(step),
         };
-        let mut request = authorized(self.token.as_ref(), asked);
+        let mut request = authorized(self.token.as_ref(), wire_request);
         request.set_timeout(CLAIM);
         let mut members = WorkersClient::new(open);
         let answer = timeout(&*self.clock, CLAIM, members.claim_layer(request)).await;
@@ -129,7 +129,7 @@ impl RemoteLayerLookup {
         keys: &[Digest],
         token: LeaseToken,
     ) -> BTreeMap<Digest, CachedLayer> {
-        let asked = wire::FindLayersRequest {
+        let wire_request = wire::FindLayersRequest {
             keys: keys.iter().map(ToString::to_string).collect(),
             first_step: u32::try_from(first_step).unwrap_or(u32::MAX),
             token: token.as_u64(),
@@ -142,7 +142,7 @@ impl RemoteLayerLookup {
                 Err(_) => return BTreeMap::new(),
             };
             if let Some(open) = open {
-                let mut request = authorized(self.token.as_ref(), asked.clone());
+                let mut request = authorized(self.token.as_ref(), wire_request.clone());
                 request.set_timeout(ANSWER);
                 match WorkersClient::new(open).find_layers(request).await {
                     Ok(answer) => return decode_layers(answer.into_inner()),

@@ -68,18 +68,18 @@ impl RegistryBases {
         access: &RegistryAccess<'_>,
         bake: &BakeSpec,
     ) -> Result<(), AttemptError> {
-        let named = named_images(bake)?;
+        let references = named_images(bake)?;
         let mut lookups = Vec::new();
-        for (reference, (image, _)) in &named {
+        for (reference, (image, _)) in &references {
             let pinned = self.pins.get(&reference.to_string());
             let version = pinned
                 .or(reference.digest.as_ref())
                 .or(reference.tag.as_ref());
             lookups.push(access.resolve(image, reference, version.cloned().unwrap_or_default()));
         }
-        let found = try_join_all(lookups).await?;
-        let known = self.pins.len();
-        for ((reference, (_, step)), remote) in named.into_iter().zip(found) {
+        let remote_images = try_join_all(lookups).await?;
+        let pin_count = self.pins.len();
+        for ((reference, (_, step)), remote) in references.into_iter().zip(remote_images) {
             let name = reference.to_string();
             let line = format!("{name} is {}", remote.digest);
             access.attempt.log.engine(step, line);
@@ -91,7 +91,7 @@ impl RegistryBases {
             };
             self.images.insert(name, resolved);
         }
-        if self.pins.len() > known {
+        if self.pins.len() > pin_count {
             let report = TaskReport::ImagesResolved(self.pins.clone());
             access.attempt.report(&report).await;
         }
@@ -111,17 +111,17 @@ impl ResolvedImage {
 fn named_images(
     bake: &BakeSpec,
 ) -> Result<BTreeMap<ImageReference, (&RegistryImage, u16)>, AttemptError> {
-    let mut named = BTreeMap::new();
+    let mut references = BTreeMap::new();
     for chain in bake.chains() {
         if let BaseImage::Registry(image) = chain.from {
             let reference = image.parse().map_err(|why| {
                 AttemptError::failed(format!("the image {} {why}", describe(image)))
             })?;
             let step = u16::try_from(chain.first).unwrap_or(u16::MAX);
-            named.entry(reference).or_insert((image, step));
+            references.entry(reference).or_insert((image, step));
         }
     }
-    Ok(named)
+    Ok(references)
 }
 
 /// An image and its place, for messages.

@@ -142,11 +142,11 @@ fn put(
 }
 
 fn warnings(unreadable: &[(String, String)]) -> Vec<String> {
-    let named = unreadable.iter().take(WARNINGS_MAX);
-    let named =
-        named.map(|(path, why)| format!("warning: the SBOM omits the packages of {path:?}: {why}"));
+    let listed_files = unreadable.iter().take(WARNINGS_MAX);
+    let listed_files = listed_files
+        .map(|(path, why)| format!("warning: the SBOM omits the packages of {path:?}: {why}"));
     let more = unreadable.len().saturating_sub(WARNINGS_MAX);
     let more =
         (more > 0).then(|| format!("warning: the SBOM omits the packages of {more} more files"));
-    named.chain(more).collect()
+    listed_files.chain(more).collect()
 }

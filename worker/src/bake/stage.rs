@@ -68,9 +68,9 @@ impl Default for StageProgress {
 
 impl BakeStages {
     /// Stages of which earlier attempts finished these steps.
-    pub fn resumed(done: BTreeMap<StageName, Vec<CachedLayer>>) -> BakeStages {
+    pub fn resumed(finished_layers: BTreeMap<StageName, Vec<CachedLayer>>) -> BakeStages {
         BakeStages {
-            done,
+            done: finished_layers,
             ..BakeStages::default()
         }
     }

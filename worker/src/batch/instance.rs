@@ -138,23 +138,23 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
 
     /// The newest observation.
     fn latest(&self) -> Option<InstanceObservation> {
-        let seen = self.work.seen.borrow();
-        let fleet = seen.as_ref()?;
+        let observation = self.work.seen.borrow();
+        let fleet = observation.as_ref()?;
         fleet.instance(&self.place.set, &self.place.id).cloned()
     }
 
-    /// Waits until the latest observation satisfies `wanted`. Returns `None` on timeout.
+    /// Waits until the latest observation satisfies `condition`. Returns `None` on timeout.
     async fn wait_until(
         &self,
         limit: Duration,
-        wanted: impl Fn(Option<&InstanceObservation>) -> bool,
+        condition: impl Fn(Option<&InstanceObservation>) -> bool,
     ) -> Option<Option<InstanceObservation>> {
-        let mut seen = self.work.seen.clone();
+        let mut observations = self.work.seen.clone();
         let InstanceLocation { set, id } = &self.place;
-        let waiting = seen.wait_for(|fleet| {
+        let waiting = observations.wait_for(|fleet| {
             fleet
                 .as_ref()
-                .is_some_and(|fleet| wanted(fleet.instance(set, id)))
+                .is_some_and(|fleet| condition(fleet.instance(set, id)))
         });
         match timeout(&*self.work.executor.clock, limit, waiting).await {
             // Copy it under the lock, because the state may change afterwards.
@@ -196,8 +196,8 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     /// Logs a rejection that does not stop the batch.
-    fn log_rejection(&self, seen: &InstanceObservation) {
-        if let Some(rejection) = &seen.rejection {
+    fn log_rejection(&self, observation: &InstanceObservation) {
+        if let Some(rejection) = &observation.rejection {
             self.log(rejection);
         }
     }
@@ -205,11 +205,11 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     /// Applies the ordered change, unless it is already applied.
     async fn change(&mut self) -> Result<(), InstanceFailure> {
         for _ in 0..LOOKS_MAX {
-            let seen = self.latest();
-            if self.is_changed(seen.as_ref()) {
+            let observation = self.latest();
+            if self.is_changed(observation.as_ref()) {
                 return Ok(());
             }
-            match self.step(seen).await {
+            match self.step(observation).await {
                 Ok(()) => return Ok(()),
                 Err(refused) => self.wait_after_refusal(refused).await?,
             }
@@ -259,18 +259,19 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     /// Takes the instance out of rotation and keeps it there, with no open connections.
     async fn stand_by(&mut self) -> Result<String, InstanceFailure> {
         for _ in 0..LOOKS_MAX {
-            let Some(seen) = self.latest() else {
+            let Some(observation) = self.latest() else {
                 return Err(InstanceFailure::Because("it is gone".to_owned()));
             };
-            if seen.phase != ProvisioningPhase::Running {
+            if observation.phase != ProvisioningPhase::Running {
                 return Err(InstanceFailure::Because(format!(
                     "it stopped: {}",
-                    seen.note
+                    observation.note
                 )));
             }
-            match self.drain(&seen).await {
+            match self.drain(&observation).await {
                 Ok(_) => {
-                    self.stop_services(&seen, GuestMode::Standby, true).await?;
+                    self.stop_services(&observation, GuestMode::Standby, true)
+                        .await?;
                     return Ok("is on standby".to_owned());
                 }
                 Err(refused) => self.wait_after_refusal(refused).await?,
@@ -282,18 +283,18 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     /// Takes it out of rotation and deletes it.
     async fn remove(&mut self) -> Result<String, InstanceFailure> {
         for _ in 0..LOOKS_MAX {
-            let Some(seen) = self.latest() else {
+            let Some(observation) = self.latest() else {
                 return Ok("is deleted".to_owned());
             };
-            if seen.phase != ProvisioningPhase::Deleting
-                && let Err(refused) = self.delete(seen).await
+            if observation.phase != ProvisioningPhase::Deleting
+                && let Err(refused) = self.delete(observation).await
             {
                 self.wait_after_refusal(refused).await?;
                 continue;
             }
             let limit = self.work.batch.healthy_deadline;
             if self
-                .wait_until(limit, |seen| seen.is_none())
+                .wait_until(limit, |observation| observation.is_none())
                 .await
                 .is_none()
             {
@@ -304,10 +305,10 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         Err(self.too_many_conflicts())
     }
 
-    async fn delete(&self, seen: InstanceObservation) -> Result<(), ChangeRefusal> {
-        let etag = match seen.phase {
-            ProvisioningPhase::Running => self.retire(&seen).await?,
-            _ => seen.etag,
+    async fn delete(&self, observation: InstanceObservation) -> Result<(), ChangeRefusal> {
+        let etag = match observation.phase {
+            ProvisioningPhase::Running => self.retire(&observation).await?,
+            _ => observation.etag,
         };
         self.log("delete");
         let target = self.target("delete", Some(etag));
@@ -316,23 +317,23 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     /// Whether the instance needs no further replacement, although one may still be in progress.
-    fn is_changed(&self, seen: Option<&InstanceObservation>) -> bool {
+    fn is_changed(&self, observation: Option<&InstanceObservation>) -> bool {
         if self.acted_on.is_some() {
             return true;
         }
-        let Some(seen) = seen else {
+        let Some(observation) = observation else {
             return false;
         };
         let alive = matches!(
-            seen.phase,
+            observation.phase,
             ProvisioningPhase::Running | ProvisioningPhase::Creating
         );
         match &self.work.image {
             Some(image) => {
                 let replaces = &self.work.batch.order.replaces;
-                let is_due = replaces.get(self.name) == Some(&seen.replaced)
-                    || self.outdated == Some(seen.replaced);
-                alive && seen.image.is_same_version(image) && !is_due
+                let is_due = replaces.get(self.name) == Some(&observation.replaced)
+                    || self.outdated == Some(observation.replaced);
+                alive && observation.image.is_same_version(image) && !is_due
             }
             // Restart only stopped instances. A running one was already restarted, and restarting
             // it again would cost the availability that this batch is meant to restore.
@@ -340,38 +341,44 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         }
     }
 
-    async fn step(&mut self, seen: Option<InstanceObservation>) -> Result<(), ChangeRefusal> {
+    async fn step(
+        &mut self,
+        observation: Option<InstanceObservation>,
+    ) -> Result<(), ChangeRefusal> {
         let provider = &self.work.executor.provider;
-        let Some(seen) = seen else {
+        let Some(observation) = observation else {
             let Some(image) = &self.work.image else {
                 return Err(ChangeRefusal::Never("it does not exist".to_owned()));
             };
             self.log("create");
             let target = self.target("create", None);
-            let made = self.work.call(|| provider.create(&target, image)).await?;
+            let new_instance = self.work.call(|| provider.create(&target, image)).await?;
             self.acted_on = Some(None);
-            if target.held && !made.draining {
+            if target.held && !new_instance.draining {
                 // Keep it out of rotation until its gates have been checked. Send the etag, so that
                 // a call which arrives after a later attempt has admitted the instance cannot drain
                 // it again.
-                let target = self.target("hold", Some(made.etag));
+                let target = self.target("hold", Some(new_instance.etag));
                 self.work.call(|| provider.drain(&target)).await?;
                 // Later checks must not mistake the earlier state for "in rotation".
-                self.wait_until(ADMIT_MAX, |seen| seen.is_none_or(|seen| seen.draining))
-                    .await;
+                self.wait_until(ADMIT_MAX, |observation| {
+                    observation.is_none_or(|observation| observation.draining)
+                })
+                .await;
             }
             return Ok(());
         };
-        let etag = match seen.phase {
+        let etag = match observation.phase {
             ProvisioningPhase::Running if self.drains_meanwhile() => {
-                let etag = self.start_drain(&seen).await?;
-                self.stop_services(&seen, GuestMode::Standby, false).await?;
+                let etag = self.start_drain(&observation).await?;
+                self.stop_services(&observation, GuestMode::Standby, false)
+                    .await?;
                 etag
             }
-            ProvisioningPhase::Running => self.retire(&seen).await?,
-            _ => seen.etag,
+            ProvisioningPhase::Running => self.retire(&observation).await?,
+            _ => observation.etag,
         };
-        let (if_match, replaced) = (Some(etag.clone()), seen.replaced);
+        let (if_match, replaced) = (Some(etag.clone()), observation.replaced);
         match (&self.work.batch.order.action, &self.work.image) {
             (BatchAction::Deploy(version), Some(image)) => {
                 self.log(&format!("replacing with {version}"));
@@ -411,9 +418,12 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     /// Takes the instance out of rotation. Returns the etag for the next change.
-    async fn start_drain(&self, seen: &InstanceObservation) -> Result<String, ChangeRefusal> {
-        let mut etag = seen.etag.clone();
-        if !seen.draining {
+    async fn start_drain(
+        &self,
+        observation: &InstanceObservation,
+    ) -> Result<String, ChangeRefusal> {
+        let mut etag = observation.etag.clone();
+        if !observation.draining {
             self.log("drain");
             let target = self.target("drain", Some(etag));
             let provider = &self.work.executor.provider;
@@ -425,18 +435,19 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     /// Also waits until its connections have ended.
-    async fn drain(&self, seen: &InstanceObservation) -> Result<String, ChangeRefusal> {
-        let etag = self.start_drain(seen).await?;
+    async fn drain(&self, observation: &InstanceObservation) -> Result<String, ChangeRefusal> {
+        let etag = self.start_drain(observation).await?;
         let limit = self.work.batch.fleet.drain.timeout.duration() + DRAIN_GRACE;
-        let drained = self.wait_until(limit, |seen| {
+        let drained = self.wait_until(limit, |observation| {
             // Gone, crashed or changed concurrently: the next call will find out.
-            seen.is_none_or(|seen| {
-                seen.phase != ProvisioningPhase::Running || seen.drained && seen.draining
+            observation.is_none_or(|observation| {
+                observation.phase != ProvisioningPhase::Running
+                    || observation.drained && observation.draining
             })
         });
         if drained.await.is_none() {
-            if let Some(seen) = self.latest() {
-                self.log_rejection(&seen);
+            if let Some(observation) = self.latest() {
+                self.log_rejection(&observation);
             }
             self.log("connections are still open after the drain timeout; closing them");
         }
@@ -444,14 +455,16 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     }
 
     /// Drains the instance and stops its services, before it is replaced or deleted.
-    async fn retire(&self, seen: &InstanceObservation) -> Result<String, ChangeRefusal> {
-        let etag = self.drain(seen).await?;
-        self.stop_services(seen, GuestMode::Stopped, false).await?;
+    async fn retire(&self, observation: &InstanceObservation) -> Result<String, ChangeRefusal> {
+        let etag = self.drain(observation).await?;
+        self.stop_services(observation, GuestMode::Stopped, false)
+            .await?;
         Ok(etag)
     }
 
     async fn until_healthy(&self) -> Result<InstanceObservation, InstanceFailure> {
-        let is_healthy = |seen: &InstanceObservation| seen.health == ProviderHealth::Healthy;
+        let is_healthy =
+            |observation: &InstanceObservation| observation.health == ProviderHealth::Healthy;
         let limit = self.work.batch.healthy_deadline;
         let healthy = self.until_running(limit, is_healthy).await?;
         healthy.ok_or_else(|| self.not_healthy(None))
@@ -464,23 +477,23 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         ready: impl Fn(&InstanceObservation) -> bool,
     ) -> Result<Option<InstanceObservation>, InstanceFailure> {
         let old = self.acted_on.clone().flatten();
-        let young = |seen: &InstanceObservation| {
-            Some(&seen.etag) != old.as_ref()
-                && ![self.superseded, self.outdated].contains(&Some(seen.replaced))
+        let young = |observation: &InstanceObservation| {
+            Some(&observation.etag) != old.as_ref()
+                && ![self.superseded, self.outdated].contains(&Some(observation.replaced))
         };
-        let settled = self.wait_until(limit, |seen| match seen {
-            Some(seen) if !young(seen) => false,
-            Some(seen) => match seen.phase {
-                ProvisioningPhase::Running => ready(seen),
+        let settled = self.wait_until(limit, |observation| match observation {
+            Some(observation) if !young(observation) => false,
+            Some(observation) => match observation.phase {
+                ProvisioningPhase::Running => ready(observation),
                 ProvisioningPhase::Stopped | ProvisioningPhase::Failed => true,
-                ProvisioningPhase::Creating => seen.rejection.is_some(),
+                ProvisioningPhase::Creating => observation.rejection.is_some(),
                 ProvisioningPhase::Deleting => false,
             },
             None => false,
         });
         match settled.await.flatten() {
-            Some(seen) if seen.phase != ProvisioningPhase::Running => {
-                Err(self.incomplete(format!("it stopped: {}", seen.note)))
+            Some(observation) if observation.phase != ProvisioningPhase::Running => {
+                Err(self.incomplete(format!("it stopped: {}", observation.note)))
             }
             running => Ok(running),
         }
@@ -537,7 +550,10 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
     /// Puts the instance into rotation and waits for it. The call uses the etag that the gates
     /// checked: after an abort that this worker has not heard of, another may have replaced the
     /// instance with an unchecked one.
-    async fn admit(&mut self, judged: &InstanceObservation) -> Result<(), InstanceFailure> {
+    async fn admit(
+        &mut self,
+        judged_observation: &InstanceObservation,
+    ) -> Result<(), InstanceFailure> {
         let provider = &self.work.executor.provider;
         let batch = &self.work.batch;
         let limit = match batch.fleet.provider {
@@ -547,34 +563,38 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         };
         let mut undrained = false;
         for _ in 0..LOOKS_MAX {
-            let settled = self.wait_until(limit, |seen| {
-                seen.is_none_or(|seen| {
-                    let is_refused = seen.rejection.is_some() && seen.etag != judged.etag;
-                    seen.is_serving() || seen.draining && (!undrained || is_refused)
+            let settled = self.wait_until(limit, |observation| {
+                observation.is_none_or(|observation| {
+                    let is_refused = observation.rejection.is_some()
+                        && observation.etag != judged_observation.etag;
+                    observation.is_serving() || observation.draining && (!undrained || is_refused)
                 })
             });
-            let seen = match settled.await {
-                Some(Some(seen)) => seen,
+            let observation = match settled.await {
+                Some(Some(observation)) => observation,
                 Some(None) => return Err(InstanceFailure::Because("it is gone".to_owned())),
                 None => {
-                    let note = self.latest().map(|seen| seen.note).unwrap_or_default();
+                    let note = self
+                        .latest()
+                        .map(|observation| observation.note)
+                        .unwrap_or_default();
                     return Err(self.incomplete(format!("it did not enter rotation: {note}")));
                 }
             };
-            if seen.is_serving() {
+            if observation.is_serving() {
                 return Ok(());
             }
             if undrained {
                 return Err(self.incomplete("it did not enter rotation".to_owned()));
             }
-            if seen.etag != judged.etag {
+            if observation.etag != judged_observation.etag {
                 let why = format!(
                     "instance {} was changed after its health was checked",
                     self.name
                 );
                 return Err(AttemptError::errored(why).into());
             }
-            let target = self.target("undrain", Some(seen.etag));
+            let target = self.target("undrain", Some(observation.etag));
             match self.work.call(|| provider.undrain(&target)).await {
                 Ok(_) => undrained = true,
                 Err(refused) => self.wait_after_refusal(refused).await?,

@@ -39,8 +39,8 @@ impl BatchContext<'_> {
 
     async fn remaining_sets(&self) -> Result<Vec<String>, AttemptError> {
         let fleet = self.batch.fleet.name.as_str();
-        let seen = self.call(|| self.executor.provider.observe(fleet)).await;
-        let sets = seen.map_err(attempt_error)?.sets;
+        let observation = self.call(|| self.executor.provider.observe(fleet)).await;
+        let sets = observation.map_err(attempt_error)?.sets;
         Ok(sets.into_iter().map(|set| set.name).collect())
     }
 }

@@ -36,7 +36,7 @@ pub async fn start_app(
     machine: &CheckTarget,
     test: &BootTest,
     limit: Duration,
-    mut told: impl FnMut(String),
+    mut on_progress: impl FnMut(String),
 ) -> Result<BootTest, AttemptError> {
     let mut rest = test.clone();
     let Some(app) = &test.setup.app else {
@@ -49,7 +49,7 @@ pub async fn start_app(
     installed
         .output
         .lines()
-        .for_each(|line| told(line.to_owned()));
+        .for_each(|line| on_progress(line.to_owned()));
     if installed.status != 0 {
         let reason = match test.setup.before.is_empty() {
             true => "the guest daemon did not accept the test's settings",
@@ -75,18 +75,18 @@ pub async fn start_app(
         allowed.any(|name| is_same_unit(name, unit))
     };
     for line in started.output.lines() {
-        told(line.to_owned());
+        on_progress(line.to_owned());
     }
     if started.status == 0 {
-        told("app: its services run".to_owned());
+        on_progress("app: its services run".to_owned());
     } else if !missing.is_empty() {
-        told(format!(
+        on_progress(format!(
             "warning: the services did not start, and the test does not provide {missing}; add `settings` to the test"
         ));
         rest.checks.retain(|check| {
             let is_skipped = needs_services(check, &units);
             if is_skipped {
-                told(format!("warning: {} is skipped", name(check)));
+                on_progress(format!("warning: {} is skipped", name(check)));
             }
             !is_skipped
         });
@@ -175,8 +175,8 @@ fn unit_names(app: &AppSpec) -> Vec<String> {
     units.collect()
 }
 
-fn is_same_unit(written: &str, unit: &str) -> bool {
-    written == unit || unit.strip_suffix(".service") == Some(written)
+fn is_same_unit(raw_name: &str, unit: &str) -> bool {
+    raw_name == unit || unit.strip_suffix(".service") == Some(raw_name)
 }
 
 fn needs_services(check: &ImageCheck, units: &[String]) -> bool {

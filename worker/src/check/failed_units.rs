@@ -146,8 +146,8 @@ async fn find_failed_units(
     let mut restarts: BTreeMap<String, Duration> = BTreeMap::new();
     loop {
         let watched = clock.monotonic().saturating_sub(start);
-        let listed = timeout(clock, COMMAND_TIMEOUT, machine.shell.run(LIST_UNITS)).await;
-        match listed.map_err(|late| late.to_string())? {
+        let list_result = timeout(clock, COMMAND_TIMEOUT, machine.shell.run(LIST_UNITS)).await;
+        match list_result.map_err(|late| late.to_string())? {
             Ok(ran) => {
                 let listing = UnitListing::parse(&ran.output, test);
                 if !listing.has_systemd || !listing.failed.is_empty() {

@@ -49,9 +49,9 @@ pub(super) async fn failing_units(
 }
 
 fn parse_units(output: &str) -> Vec<FailingUnit> {
-    let mut found: Vec<FailingUnit> = output.split("\n\n").filter_map(service).collect();
-    found.sort_by_key(|unit| !unit.own);
-    found
+    let mut failing_units: Vec<FailingUnit> = output.split("\n\n").filter_map(service).collect();
+    failing_units.sort_by_key(|unit| !unit.own);
+    failing_units
 }
 
 fn service(block: &str) -> Option<FailingUnit> {

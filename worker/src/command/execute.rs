@@ -65,8 +65,8 @@ impl CommandContext<'_> {
                 StartKnowledge::NotRequested => CommandEnd::NotStarted(why),
                 StartKnowledge::Requested | StartKnowledge::Started => CommandEnd::Unknown(why),
             };
-            let seen = self.observe().await?;
-            let Some(instance) = seen.instance(&self.set, INSTANCE) else {
+            let observation = self.observe().await?;
+            let Some(instance) = observation.instance(&self.set, INSTANCE) else {
                 return Ok(lost("its instance is gone".to_owned()));
             };
             if is_down(instance) {

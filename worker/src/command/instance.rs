@@ -60,21 +60,23 @@ impl CommandContext<'_> {
         if let Some(problem) = set.problem {
             return Err(AttemptError::failed(format!("set {}: {problem}", self.set)));
         }
-        let known = set.instances.iter().find(|one| one.id == INSTANCE);
+        let existing_instance = set.instances.iter().find(|one| one.id == INSTANCE);
         let target = OperationTarget {
             operation_id: self.operation("create"),
             caller_token: self.attempt.lease.token.to_string(),
             set: self.set.clone(),
             id: INSTANCE.to_owned(),
-            if_match: known.map(|known| known.etag.clone()),
+            if_match: existing_instance.map(|existing_instance| existing_instance.etag.clone()),
             held: false,
             given: None,
             identity: Some(identity),
             settings: None,
         };
-        match known {
+        match existing_instance {
             None => drop(self.call(|| self.provider.create(&target, &image)).await?),
-            Some(known) if is_down(known) || known.rejection.is_some() => {
+            Some(existing_instance)
+                if is_down(existing_instance) || existing_instance.rejection.is_some() =>
+            {
                 self.call(|| self.provider.reimage(&target, &image)).await?;
             }
             Some(_) => return Ok(None),
@@ -106,10 +108,10 @@ impl CommandContext<'_> {
         let (fleet, patience) = (self.order.fleet.name.as_str(), self.order.patience);
         let deadline = self.clock.monotonic() + patience.duration();
         let mut observations = self.provider.watch(fleet);
-        let (mut seen, mut obstacle) = (None, "the provider does not list it".to_owned());
+        let (mut observation, mut obstacle) = (None, "the provider does not list it".to_owned());
         while self.clock.monotonic() < deadline {
             match timeout(&**self.clock, DAEMON_PAUSE, observations.next()).await {
-                Ok(Some(Ok(now))) => seen = now.instance(&self.set, INSTANCE).cloned(),
+                Ok(Some(Ok(now))) => observation = now.instance(&self.set, INSTANCE).cloned(),
                 Ok(Some(Err(error))) => obstacle = error.to_string(),
                 Ok(None) => {
                     self.clock.sleep(DAEMON_PAUSE).await;
@@ -117,7 +119,7 @@ impl CommandContext<'_> {
                 }
                 Err(_) => {}
             }
-            let Some(instance) = seen
+            let Some(instance) = observation
                 .as_ref()
                 .filter(|one| Some(&one.etag) != stale.as_ref())
             else {
@@ -154,8 +156,8 @@ impl CommandContext<'_> {
             .await?;
         let (deadline, mut pause) = (self.clock.monotonic() + DELETE_MAX, PAUSE_MIN);
         loop {
-            let seen = self.observe().await?;
-            if seen.sets.iter().all(|set| set.name != self.set) {
+            let observation = self.observe().await?;
+            if observation.sets.iter().all(|set| set.name != self.set) {
                 return Ok(());
             }
             if self.clock.monotonic() >= deadline {

@@ -19,18 +19,18 @@ use crate::provider::InstanceObservation;
 pub(crate) async fn run(
     daemons: &FleetDaemons,
     machine: &InstanceObservation,
-    asked: &v1::ExecRequest,
+    wire_request: &v1::ExecRequest,
     from: &mut (impl Stream<Item = Result<wire::ShellToWorker, Status>> + Unpin),
     to: &CallSender,
 ) -> Result<i32, String> {
     let request = GuestRequest::Exec(GuestExec {
-        argv: asked.command.clone(),
-        user: asked.root.then(|| "root".to_owned()),
-        service: Some(asked.service.clone()).filter(|name| !name.is_empty()),
-        host: asked.host,
+        argv: wire_request.command.clone(),
+        user: wire_request.root.then(|| "root".to_owned()),
+        service: Some(wire_request.service.clone()).filter(|name| !name.is_empty()),
+        host: wire_request.host,
         stdin: true,
-        terminal: asked.size.map(|size| GuestTerminal {
-            term: asked.terminal.clone(),
+        terminal: wire_request.size.map(|size| GuestTerminal {
+            term: wire_request.terminal.clone(),
             rows: narrow(size.rows),
             columns: narrow(size.columns),
         }),

@@ -101,13 +101,13 @@ struct MergeState {
 impl<'a> LogMerger<'a> {
     pub(super) fn new(
         journals: &'a dyn FleetJournals,
-        asked: &'a v1::TailFleetLogsRequest,
+        request: &'a v1::TailFleetLogsRequest,
         clock: &'a dyn Clock,
         counts: &'a CounterFamily,
     ) -> LogMerger<'a> {
         LogMerger {
             journals,
-            asked,
+            asked: request,
             clock,
             counts,
             state: Mutex::default(),
@@ -284,8 +284,8 @@ impl<'a> LogMerger<'a> {
                 let sharers = state.wanted.len();
                 state.buffer.extend(lines, sharers);
             });
-            let ended = tokio::select! {
-                ended = reading => ended,
+            let outcome = tokio::select! {
+                outcome = reading => outcome,
                 () = self.until_replaced(&source) => return source.instance.clone(),
             };
             if !self.state().wanted.contains(&source) {
@@ -293,7 +293,7 @@ impl<'a> LogMerger<'a> {
             }
             failures += 1;
             if failures == REPORT_AFTER {
-                let why = ended.err().unwrap_or_else(|| "its log ended".to_owned());
+                let why = outcome.err().unwrap_or_else(|| "its log ended".to_owned());
                 self.state()
                     .unreachable
                     .insert(source.instance.clone(), why);
@@ -405,10 +405,10 @@ fn notice(kind: &str, text: String) -> v1::FleetLogNotice {
 /// `a, b, c and 7 more`.
 fn some_of(names: impl ExactSizeIterator<Item = String>) -> String {
     let more = names.len().saturating_sub(NAMED);
-    let named = names.take(NAMED).collect::<Vec<_>>().join(", ");
+    let name_list = names.take(NAMED).collect::<Vec<_>>().join(", ");
     match more {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => name_list,
+        more => format!("{name_list} and {more} more"),
     }
 }
 

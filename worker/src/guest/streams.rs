@@ -134,7 +134,7 @@ impl StatusStreams {
     }
 
     /// Keeps a stream to exactly the running instances whose version has a daemon.
-    pub(crate) fn follow(&self, watch: &FleetWatch, seen: &FleetObservation) {
+    pub(crate) fn follow(&self, watch: &FleetWatch, observation: &FleetObservation) {
         let has_daemon = |instance: &InstanceObservation| {
             instance.phase == ProvisioningPhase::Running
                 && version_of(&instance.image).is_some_and(|runs| watch.daemons.contains(&runs))
@@ -157,11 +157,12 @@ impl StatusStreams {
             },
             probes: Some(probes),
         };
-        for (name, instance) in named_instances(&watch.fleet, seen) {
+        for (name, instance) in named_instances(&watch.fleet, observation) {
             if has_daemon(instance) {
-                let known = old.remove(&name);
-                let known = known.filter(|known| is_same_machine(&known.instance, instance));
-                let stream = known.unwrap_or_else(|| self.start(instance, &request));
+                let existing_stream = old.remove(&name);
+                let existing_stream = existing_stream
+                    .filter(|existing_stream| is_same_machine(&existing_stream.instance, instance));
+                let stream = existing_stream.unwrap_or_else(|| self.start(instance, &request));
                 table.streams.insert(name, stream);
             }
         }

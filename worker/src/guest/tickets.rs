@@ -83,13 +83,13 @@ impl TicketSource for LeaderTickets {
     async fn issue(&self, request: &TicketRequest) -> Result<IssuedTicket, String> {
         let open = self.channel.borrow().clone();
         let mut leader = WorkersClient::new(open.ok_or("it has no session with the leader")?);
-        let asked = wire::IssueTicketRequest {
+        let wire_request = wire::IssueTicketRequest {
             fleet: request.fleet.to_string(),
             worker: self.worker.clone(),
             token: request.lease.map_or(0, LeaseToken::as_u64),
             public_key: request.holder.to_string(),
         };
-        let call = leader.issue_ticket(authorized(self.token.as_ref(), asked));
+        let call = leader.issue_ticket(authorized(self.token.as_ref(), wire_request));
         match timeout(&*self.clock, ANSWER_MAX, call).await {
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();

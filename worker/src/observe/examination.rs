@@ -67,12 +67,16 @@ impl Examiner {
         }
         let examined = provider.examine(&self.fleet).await;
         let mut last = self.last();
-        let known = last.findings.get_or_insert_default();
+        let previous_findings = last.findings.get_or_insert_default();
         let examined = examined?;
-        for finding in examined.findings.iter().filter(|one| !known.contains(one)) {
+        for finding in examined
+            .findings
+            .iter()
+            .filter(|one| !previous_findings.contains(one))
+        {
             warn!(fleet = %self.fleet.name, blocks = finding.blocks, %finding, "The examination of a fleet found a problem.");
         }
-        *known = examined.findings;
+        *previous_findings = examined.findings;
         last.next = Some(clock.monotonic() + examined.valid_for);
         Some(())
     }

@@ -133,8 +133,8 @@ impl FleetSampler {
         clock: SharedClock,
     ) -> BoxStream<'static, ()> {
         let scale = fleet.scale.as_deref();
-        let found = scale.and_then(|scale| Some((scale.prometheus.clone()?, scale.window)));
-        let Some((query, window)) = found else {
+        let scale_query = scale.and_then(|scale| Some((scale.prometheus.clone()?, scale.window)));
+        let Some((query, window)) = scale_query else {
             return stream::empty().boxed();
         };
         let server = PrometheusServer::select(query.url.as_deref(), default_server);

@@ -53,7 +53,7 @@ impl LogErrorGates {
         &mut self,
         fleet: &str,
         probe: &GateProbe,
-        seen: &ObservedFleet,
+        observation: &ObservedFleet,
         service: Option<&dyn LogQueryService>,
         now: Duration,
     ) -> Vec<GateReading> {
@@ -65,7 +65,7 @@ impl LogErrorGates {
         let batch = BatchLogs {
             fleet,
             probe,
-            seen,
+            seen: observation,
             service,
             elapsed,
         };
@@ -154,8 +154,8 @@ impl BatchLogs<'_> {
 type Side<'a> = Vec<(&'a str, Option<LogCounts>)>;
 
 /// What the resource IDs of all instances start with. `None` if none has one.
-fn common_prefix(seen: &ObservedFleet) -> Option<&str> {
-    let ids = seen
+fn common_prefix(observation: &ObservedFleet) -> Option<&str> {
+    let ids = observation
         .instances
         .iter()
         .filter_map(|one| one.logs.resource.as_deref());

@@ -60,14 +60,17 @@ impl<'a> GateQuery<'a> {
     pub(super) fn of(
         fleet: &FleetSpec,
         probe: &GateProbe,
-        seen: &ObservedFleet,
+        observation: &ObservedFleet,
         options: &'a ObserverOptions,
     ) -> GateQuery<'a> {
         let select = |new: bool| {
-            let side = seen.instances.iter().filter(|seen| match new {
-                true => probe.instances.contains(&seen.name),
-                false => !probe.is_new(seen),
-            });
+            let side = observation
+                .instances
+                .iter()
+                .filter(|observation| match new {
+                    true => probe.instances.contains(&observation.name),
+                    false => !probe.is_new(observation),
+                });
             InstanceSelection::of(fleet, side)
         };
         GateQuery {
@@ -283,9 +286,13 @@ impl GateHistory {
             return (GateOutcome::Shut, words);
         }
         let since = *self.held.entry(place).or_insert(now);
-        let held = now.saturating_sub(since);
-        if held < gate.hold.duration() {
-            let words = format!("{words}, passing for {} s of {}", held.as_secs(), gate.hold);
+        let good_duration = now.saturating_sub(since);
+        if good_duration < gate.hold.duration() {
+            let words = format!(
+                "{words}, passing for {} s of {}",
+                good_duration.as_secs(),
+                gate.hold
+            );
             return (GateOutcome::Unknown, words);
         }
         (GateOutcome::Open, words)

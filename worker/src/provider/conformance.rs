@@ -101,23 +101,23 @@ impl ConformanceSuite<'_> {
     async fn wait(
         &self,
         rule: &'static str,
-        done: impl Fn(&FleetObservation) -> bool,
+        condition: impl Fn(&FleetObservation) -> bool,
     ) -> Result<FleetObservation, BrokenRule> {
         let mut newest = String::from("no observation");
-        let mut seen = self.provider.watch(&self.setup.spec.fleet);
+        let mut observations = self.provider.watch(&self.setup.spec.fleet);
         let waiting = async {
-            while let Some(item) = seen.next().await {
+            while let Some(item) = observations.next().await {
                 newest = format!("{item:?}");
                 if let Ok(fleet) = item
-                    && done(&fleet)
+                    && condition(&fleet)
                 {
                     return Some(fleet);
                 }
             }
             None
         };
-        let found = timeout(self.clock, self.setup.patience, waiting).await;
-        found.ok().flatten().ok_or_else(|| BrokenRule {
+        let wait_result = timeout(self.clock, self.setup.patience, waiting).await;
+        wait_result.ok().flatten().ok_or_else(|| BrokenRule {
             rule,
             found: format!("in the end: {newest}"),
         })
@@ -163,11 +163,11 @@ impl ConformanceSuite<'_> {
         let fleet = self
             .serving("a created instance becomes healthy and serves")
             .await?;
-        let made = self.test_instance(&fleet);
+        let new_instance = self.test_instance(&fleet);
         check(
             RULE,
-            made.is_some_and(|i| i.image.is_same_version(image) && i.replaced == 0),
-            &made,
+            new_instance.is_some_and(|i| i.image.is_same_version(image) && i.replaced == 0),
+            &new_instance,
         )
     }
 
@@ -179,14 +179,15 @@ impl ConformanceSuite<'_> {
             ..self.target("old")
         };
         let refused = self.provider.reimage(&old, &self.setup.images[1]).await;
-        let told = match &refused {
+        let reported_etag = match &refused {
             Err(ProviderError {
                 kind: ErrorKind::Conflict { current },
                 ..
             }) => current.clone(),
             _ => None,
         };
-        let right = told.is_some() && told == before.as_ref().map(|i| i.etag.clone());
+        let right =
+            reported_etag.is_some() && reported_etag == before.as_ref().map(|i| i.etag.clone());
         check(RULE, right, &(refused, before))?;
         let now = self.observe(RULE).await?;
         check(RULE, now.as_ref().is_some_and(|i| i.replaced == 0), &now)
@@ -245,9 +246,12 @@ impl ConformanceSuite<'_> {
     async fn daemon_has_an_endpoint_and_needs_a_proof(&self) -> RuleVerdict {
         const RULE: &str =
             "a running instance has a daemon endpoint, and no made-up proof is its own";
-        let seen = self.observe(RULE).await?;
-        let Some(instance) = seen.as_ref().filter(|seen| seen.daemon.is_some()) else {
-            return check(RULE, false, &seen);
+        let observation = self.observe(RULE).await?;
+        let Some(instance) = observation
+            .as_ref()
+            .filter(|observation| observation.daemon.is_some())
+        else {
+            return check(RULE, false, &observation);
         };
         let binding = SessionBinding([1; 32]);
         let signature = String::new();
@@ -298,8 +302,8 @@ impl ConformanceSuite<'_> {
                 .await,
         ];
         for answer in answers {
-            let said = matches!(&answer, Err(e) if e.kind == ErrorKind::NotFound);
-            check(RULE, said, &answer)?;
+            let is_not_found = matches!(&answer, Err(e) if e.kind == ErrorKind::NotFound);
+            check(RULE, is_not_found, &answer)?;
         }
         ok(RULE, self.provider.delete(&absent("e")).await)
     }
@@ -329,13 +333,13 @@ fn ok<T>(rule: &'static str, answer: Result<T, ProviderError>) -> Result<T, Brok
     })
 }
 
-fn check(rule: &'static str, holds: bool, found: &dyn std::fmt::Debug) -> RuleVerdict {
+fn check(rule: &'static str, holds: bool, actual: &dyn std::fmt::Debug) -> RuleVerdict {
     if holds {
         Ok(())
     } else {
         Err(BrokenRule {
             rule,
-            found: format!("{found:?}"),
+            found: format!("{actual:?}"),
         })
     }
 }

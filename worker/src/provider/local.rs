@@ -218,11 +218,11 @@ impl FleetProvider for LocalProvider {
         operation_id: &str,
         spec: &SetSpec,
     ) -> Result<SetObservation, ProviderError> {
-        let wanted = wire_spec(spec);
+        let desired_spec = wire_spec(spec);
         let mut if_match = String::new();
         if let Some(state) = self.get_set(&spec.name).await? {
             let set = state.set.clone().unwrap_or_default();
-            if set.spec.as_ref() == Some(&wanted) {
+            if set.spec.as_ref() == Some(&desired_spec) {
                 return Ok(set_observation(&state));
             }
             if_match = set.etag;
@@ -230,7 +230,7 @@ impl FleetProvider for LocalProvider {
         let call = wire::PutSetRequest {
             operation_id: operation_id.to_owned(),
             if_match,
-            spec: Some(wanted),
+            spec: Some(desired_spec),
         };
         let answer = self.client.clone().put_set(timed(call, CALL)).await;
         answer.map_err(|s| error(format!("change set {}", spec.name), &s))?;

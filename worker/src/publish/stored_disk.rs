@@ -63,12 +63,15 @@ impl DiskBytes for ChunkedDisk {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let start = usize::try_from(at).map_err(io::Error::other)?;
-        let mut done = 0;
-        while done < into.len() {
-            let (index, offset) = ((start + done) / CHUNK_BYTES, (start + done) % CHUNK_BYTES);
-            let len = (CHUNK_BYTES - offset).min(into.len() - done);
-            self.fill_from(index, offset, &mut into[done..done + len])?;
-            done += len;
+        let mut bytes_filled = 0;
+        while bytes_filled < into.len() {
+            let (index, offset) = (
+                (start + bytes_filled) / CHUNK_BYTES,
+                (start + bytes_filled) % CHUNK_BYTES,
+            );
+            let len = (CHUNK_BYTES - offset).min(into.len() - bytes_filled);
+            self.fill_from(index, offset, &mut into[bytes_filled..bytes_filled + len])?;
+            bytes_filled += len;
         }
         Ok(())
     }

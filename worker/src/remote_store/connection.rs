@@ -195,13 +195,16 @@ impl MemberConnection {
         if let Some((_, channel)) = open.as_ref().filter(|(made_for, _)| *made_for == turn) {
             return (turn, address, Ok(channel.clone()));
         }
-        let made = renew::channel_with(address, &self.dialer, for_transfers).await;
-        *open = made.as_ref().ok().map(|channel| (turn, channel.clone()));
+        let channel_result = renew::channel_with(address, &self.dialer, for_transfers).await;
+        *open = channel_result
+            .as_ref()
+            .ok()
+            .map(|channel| (turn, channel.clone()));
         if open.is_none() {
             // Before the lock is released, so that waiting calls do not dial the same member.
             self.turn.fetch_max(turn + 1, Ordering::Relaxed);
         }
-        (turn, address, made.map_err(|err| err.to_string()))
+        (turn, address, channel_result.map_err(|err| err.to_string()))
     }
 
     /// Runs until its runtime stops. A call that is still running keeps its connection.

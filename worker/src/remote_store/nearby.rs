@@ -59,8 +59,8 @@ pub struct CacheSharing {
 impl CacheSharing {
     async fn call(
         &self,
-        wanted: &[Digest],
-        held: &[Digest],
+        wanted_chunks: &[Digest],
+        held_chunks: &[Digest],
         ends_list: bool,
     ) -> Result<wire::LocateChunksResponse, Status> {
         let leader = self.leader.borrow().clone();
@@ -69,8 +69,8 @@ impl CacheSharing {
             region: self.region.clone(),
             address: self.address.to_string(),
             secret: self.secret.to_bytes(),
-            wanted: pack_digests(wanted),
-            held: pack_digests(held),
+            wanted: pack_digests(wanted_chunks),
+            held: pack_digests(held_chunks),
             ends_list,
         };
         let request = authorized(self.token.as_ref(), request);
@@ -112,9 +112,9 @@ impl CacheSharing {
     async fn renew(&self, store: &ArtifactStore, tasks: &TaskRegistry) -> Result<(), Status> {
         if self.call(&[], &[], false).await?.wants_list {
             let store = store.clone();
-            let listed = tasks.blocking("list-cache", move || store.cached_chunks());
-            let listed = listed.await.map_err(|lost| internal(&lost))?;
-            self.announce(&listed.map_err(|err| internal(&err))?)
+            let listing = tasks.blocking("list-cache", move || store.cached_chunks());
+            let listing = listing.await.map_err(|lost| internal(&lost))?;
+            self.announce(&listing.map_err(|err| internal(&err))?)
                 .await?;
             self.call(&[], &[], true).await?;
         }
@@ -251,11 +251,11 @@ impl NearbyCaches for NearbyReader {
     }
 }
 
-fn read_grant(found: wire::NearbyChunk) -> Option<ChunkGrant> {
+fn read_grant(nearby_chunk: wire::NearbyChunk) -> Option<ChunkGrant> {
     Some(ChunkGrant {
-        chunk: Digest::from_bytes(found.chunk[..].try_into().ok()?),
-        holder: found.address.parse().ok()?,
-        ticket: found.ticket,
-        key: SealingKey::from_bytes(&found.key)?,
+        chunk: Digest::from_bytes(nearby_chunk.chunk[..].try_into().ok()?),
+        holder: nearby_chunk.address.parse().ok()?,
+        ticket: nearby_chunk.ticket,
+        key: SealingKey::from_bytes(&nearby_chunk.key)?,
     })
 }

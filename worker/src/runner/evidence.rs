@@ -78,11 +78,11 @@ impl EvidenceWriter {
             false => "partial",
         };
         self.outcomes.with(&[outcome]).inc();
-        let (done, finished) = tokio::sync::oneshot::channel();
+        let (sender, finished) = tokio::sync::oneshot::channel();
         self.tasks.detach("evidence-finish", move || {
             log.finish();
             // The batch may have stopped waiting.
-            let _ = done.send(());
+            let _ = sender.send(());
         });
         let waiting = timeout(&*self.clock, OPTIONAL_LOG_PATIENCE, finished);
         match waiting.await {

@@ -211,13 +211,13 @@ impl TaskLog {
         if let Some(queue) = &self.inner.queue {
             queue.finish(now, self.inner.step.load(Ordering::Relaxed));
         }
-        let ended = match self.writer().take() {
+        let result = match self.writer().take() {
             Some(open) => open.finish(now).map(drop),
             None => Ok(()),
         };
         let uploader = locked(&self.inner.uploader).take();
         let carried = uploader.map_or(Ok(()), LogCourier::finish);
-        if let Err(err) = ended.and(carried) {
+        if let Err(err) = result.and(carried) {
             warn!(error = %chain(&err), "The log of an attempt could not be closed.");
         }
     }

@@ -40,10 +40,10 @@ impl CommitDockerfiles<'_> {
             [] => {}
             [error] => return Err(AttemptError::failed(error.to_string())),
             errors @ [first, ..] => {
-                let shown = errors.iter().take(ERRORS_SHOWN);
+                let first_errors = errors.iter().take(ERRORS_SHOWN);
                 return Err(AttemptError::Failed {
                     reason: format!("{} cannot be baked: {} problems", first.file, errors.len()),
-                    details: shown.map(DockerfileError::to_string).collect(),
+                    details: first_errors.map(DockerfileError::to_string).collect(),
                 });
             }
         }

@@ -110,8 +110,8 @@ pub fn pipeline_inputs(
 ) -> Vec<PipelineInput> {
     let mut inputs = Vec::new();
     let mut add = |reader: &str, paths: Vec<&str>, is_required| {
-        let known = paths.into_iter().filter(|path| !path.contains("${{"));
-        inputs.extend(known.map(|path| PipelineInput {
+        let literal_paths = paths.into_iter().filter(|path| !path.contains("${{"));
+        inputs.extend(literal_paths.map(|path| PipelineInput {
             reader: reader.to_owned(),
             path: normal_path(path).to_owned(),
             is_required,
@@ -160,8 +160,8 @@ pub fn pipeline_inputs(
         add("bake.packer", paths.collect(), true);
     }
     for input in &mut inputs {
-        let found = selections.iter().find(|(label, _)| *label == input.reader);
-        input.selection = found.map(|(_, copy)| (*copy).clone());
+        let selection = selections.iter().find(|(label, _)| *label == input.reader);
+        input.selection = selection.map(|(_, copy)| (*copy).clone());
     }
     inputs
 }
@@ -176,9 +176,9 @@ fn sources(place: &FilePlace) -> Vec<&str> {
             vec![folder.map_or(".", |(folder, _)| folder)]
         }
         FilePlace::Installer(installation) => {
-            let mut found = sources(&installation.disc);
-            found.extend(installation.answers.as_deref());
-            found
+            let mut paths = sources(&installation.disc);
+            paths.extend(installation.answers.as_deref());
+            paths
         }
     }
 }

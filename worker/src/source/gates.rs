@@ -112,9 +112,9 @@ async fn check_query(
     let any = query.replace(INSTANCE_ADDRESSES, ".*");
     let answer = ask(server, &any.replace(INSTANCE_NAMES, ".*")).await?;
     if let Some(error) = answer["error"].as_str() {
-        let said = format!("{url} rejected `{query}`: {error}");
+        let message = format!("{url} rejected `{query}`: {error}");
         // Any other error may be transient.
-        return Ok((answer["errorType"] == "bad_data").then_some(said));
+        return Ok((answer["errorType"] == "bad_data").then_some(message));
     }
     if !is_empty(&answer) {
         return Ok(None);
@@ -153,7 +153,7 @@ fn is_empty(answer: &Value) -> bool {
 /// The metrics that a query names, in order and without duplicates. Selectors on `__name__` are
 /// ignored.
 fn metrics(query: &str) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
+    let mut metric_names: Vec<String> = Vec::new();
     let mut rest = query.trim_start();
     while let Some(first) = rest.chars().next() {
         rest = match first {
@@ -176,8 +176,8 @@ fn metrics(query: &str) -> Vec<String> {
                     let means = [&WITH_LABELS[..], &WORDS]
                         .iter()
                         .any(|all| all.contains(&word.as_str()));
-                    if !called && !means && !found.iter().any(|f| f == name) {
-                        found.push(name.to_owned());
+                    if !called && !means && !metric_names.iter().any(|f| f == name) {
+                        metric_names.push(name.to_owned());
                     }
                     behind
                 }
@@ -186,7 +186,7 @@ fn metrics(query: &str) -> Vec<String> {
         }
         .trim_start();
     }
-    found
+    metric_names
 }
 
 /// The text after a quoted string.

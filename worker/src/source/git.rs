@@ -273,8 +273,8 @@ impl GitFetcher {
         let exists = |folder: &Utf8PathBuf| oast_daemon::task::in_place(|| folder.exists());
         // After a migration, the directory still exists but gets no more pushes.
         let is_current = |folder: &Utf8PathBuf| !self.store.is_cache() && exists(folder);
-        let seen = folder.filter(|folder| self.members.is_none() || is_current(folder));
-        seen.map_or_else(|| url.to_owned(), Utf8PathBuf::into_string)
+        let local_folder = folder.filter(|folder| self.members.is_none() || is_current(folder));
+        local_folder.map_or_else(|| url.to_owned(), Utf8PathBuf::into_string)
     }
 
     /// The directory of hosted repositories, for workers that share it.
@@ -308,8 +308,10 @@ impl GitFetcher {
             unlock(&path).map_err(failed)?;
         } else {
             // The cache was torn by a power loss, or its creation was interrupted.
-            let gone = path.clone();
-            let removing = self.tasks.blocking("remove-cache", move || remove(&gone));
+            let cache_path = path.clone();
+            let removing = self
+                .tasks
+                .blocking("remove-cache", move || remove(&cache_path));
             removing.await?.map_err(failed)?;
             let mut init = self.process(None);
             init.args(["init", "--quiet", "--bare"]);
@@ -379,8 +381,8 @@ fn renew(folder: &Utf8Path) -> Result<Utf8PathBuf, PrepareError> {
         None => std::fs::create_dir(&renewed),
     };
     moved.map_err(error)?;
-    let kept = [HOME.as_bytes(), name.as_bytes()];
-    clear(folder, |name| !kept.contains(&name))?;
+    let kept_names = [HOME.as_bytes(), name.as_bytes()];
+    clear(folder, |name| !kept_names.contains(&name))?;
     Ok(renewed)
 }
 
@@ -567,8 +569,8 @@ impl CommitFetch<'_> {
             .append(true)
             .create(true)
             .open(self.cache.path.join("shallow"));
-        let noted = shallow.and_then(|mut file| writeln!(file, "{commit}"));
-        noted.map_err(ProcessError::Talk)?;
+        let write_result = shallow.and_then(|mut file| writeln!(file, "{commit}"));
+        write_result.map_err(ProcessError::Talk)?;
         process.output_with_file(file, limit, LISTING_MAX).await
     }
 
@@ -580,7 +582,7 @@ impl CommitFetch<'_> {
 
     /// Classifies a failed fetch as a user error or an infrastructure error.
     fn classify_fetch_error(&self, error: &ProcessError) -> AttemptError {
-        let said = error.git_message().to_lowercase();
+        let message = error.git_message().to_lowercase();
         let url = self.shown_url();
         let theirs = [
             "not allowed",
@@ -596,14 +598,14 @@ impl CommitFetch<'_> {
         ];
         let reason = format!("fetch {url}: {}", redact(&chain(error).to_string()));
         // The egress filter refuses with 403.
-        let is_filtered = self.egress.is_some() && said.contains("403");
+        let is_filtered = self.egress.is_some() && message.contains("403");
         if is_filtered {
             return AttemptError::failed(format!(
                 "{reason}; the network limits of steps apply to this host"
             ));
         }
-        if theirs.iter().any(|words| said.contains(words)) {
-            let hint = if said.contains("not allowed") {
+        if theirs.iter().any(|words| message.contains(words)) {
+            let hint = if message.contains("not allowed") {
                 "; this worker fetches http, https and ssh only (source.allow_file is off)"
             } else if self.is_submodule && self.secret.is_none() {
                 "; it got no credentials, which go only to the repository's own host and never to a fork's submodules"

@@ -82,9 +82,9 @@ pub(super) fn check(
         });
     };
     if former.contains(&pipeline.team) {
-        let written = std::mem::replace(&mut pipeline.team, team.clone());
+        let declared_team = std::mem::replace(&mut pipeline.team, team.clone());
         warn(format!(
-            "{path} names team {written}, which is now called {team}"
+            "{path} names team {declared_team}, which is now called {team}"
         ));
     }
     if pipeline.team != *team {

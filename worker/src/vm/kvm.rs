@@ -94,8 +94,8 @@ async fn run_probe_guest(hypervisor: &Hypervisor, device: &BindMount) -> Result<
         Ok(Err(err)) => Err(chain(&err).to_string()),
         Ok(Ok(finished)) if finished.exit == DONE => Ok(()),
         Ok(Ok(finished)) => {
-            let said = String::from_utf8_lossy(&finished.stderr);
-            let last = said.lines().next_back().unwrap_or_default();
+            let stderr_text = String::from_utf8_lossy(&finished.stderr);
+            let last = stderr_text.lines().next_back().unwrap_or_default();
             Err(format!("{last} ({})", finished.exit))
         }
     }

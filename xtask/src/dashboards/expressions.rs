@@ -36,21 +36,22 @@ impl MetricCatalogue {
         let mut labels = BTreeMap::new();
         for line in text.lines() {
             let mut words = line.split(" | ");
-            let (Some(name), Some(kind), Some(named)) = (words.next(), words.next(), words.next())
+            let (Some(name), Some(kind), Some(label_names)) =
+                (words.next(), words.next(), words.next())
             else {
                 continue;
             };
-            let named: BTreeSet<String> = named
+            let label_names: BTreeSet<String> = label_names
                 .split(',')
                 .filter(|label| !label.is_empty())
                 .map(ToOwned::to_owned)
                 .collect();
             if kind == "histogram" {
                 for part in PARTS {
-                    labels.insert(format!("{name}{part}"), named.clone());
+                    labels.insert(format!("{name}{part}"), label_names.clone());
                 }
             } else {
-                labels.insert(name.to_owned(), named);
+                labels.insert(name.to_owned(), label_names);
             }
         }
         Ok(MetricCatalogue { labels })
@@ -59,13 +60,13 @@ impl MetricCatalogue {
     /// Lists the unknown metrics and labels in an expression.
     pub fn check(&self, expr: &str) -> Vec<String> {
         let mut wrong = Vec::new();
-        let mut known: BTreeSet<&str> = COMMON.into_iter().collect();
+        let mut known_labels: BTreeSet<&str> = COMMON.into_iter().collect();
         for (name, selector) in metrics(expr) {
             let Some(labels) = self.labels.get(name) else {
                 wrong.push(format!("no process shows the metric {name}"));
                 continue;
             };
-            known.extend(labels.iter().map(String::as_str));
+            known_labels.extend(labels.iter().map(String::as_str));
             for label in selected(selector) {
                 if !labels.contains(label) && !COMMON.contains(&label) {
                     wrong.push(format!("{name} has no label {label}"));
@@ -73,7 +74,7 @@ impl MetricCatalogue {
             }
         }
         for label in grouped(expr) {
-            if !known.contains(label) {
+            if !known_labels.contains(label) {
                 wrong.push(format!("no metric here has the label {label}"));
             }
         }
@@ -85,7 +86,7 @@ impl MetricCatalogue {
 /// in their names and are not metrics.
 fn metrics(expr: &str) -> Vec<(&str, &str)> {
     let of_name = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
-    let mut found = Vec::new();
+    let mut metric_names = Vec::new();
     let mut rest = expr;
     while let Some(at) = rest.find(|c: char| c.is_ascii_alphabetic() || c == '_' || c == '"') {
         rest = &rest[at..];
@@ -100,10 +101,10 @@ fn metrics(expr: &str) -> Vec<(&str, &str)> {
         let ours = name.starts_with("oast_") || name.starts_with("process_");
         if ours && !name.contains(':') {
             let selector = after.strip_prefix('{').and_then(|s| s.split_once('}'));
-            found.push((name, selector.map_or("", |(inside, _)| inside)));
+            metric_names.push((name, selector.map_or("", |(inside, _)| inside)));
         }
     }
-    found
+    metric_names
 }
 
 /// Labels named in a selector.

@@ -70,14 +70,14 @@ pub fn decisions(texts: &[TextFile]) -> Vec<TidyProblem> {
                 format!("number {number} is taken; take the next"),
             ));
         }
-        let found: Vec<&str> = page
+        let headings: Vec<&str> = page
             .text
             .lines()
             .filter_map(|line| line.strip_prefix("## "))
             .map(str::trim)
             .collect();
-        if found != SECTIONS {
-            let what = format!("has the sections {found:?}; a decision has {SECTIONS:?}");
+        if headings != SECTIONS {
+            let what = format!("has the sections {headings:?}; a decision has {SECTIONS:?}");
             problems.push(TidyProblem::new(&place, what));
         }
     }
@@ -174,10 +174,10 @@ fn anchors(text: &str) -> Vec<String> {
     let names = headings.map(|line| line.trim_start_matches('#').trim().to_lowercase());
     names
         .map(|name| {
-            let kept = name
+            let kept_chars = name
                 .chars()
                 .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-            kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+            kept_chars.map(|c| if c == ' ' { '-' } else { c }).collect()
         })
         .collect()
 }

@@ -73,8 +73,8 @@ pub(super) fn read(paths: &[PathBuf], is_pruning: bool) -> anyhow::Result<Option
         }
         if !listing.skipped.is_empty() {
             let number = count(listing.skipped.len(), "file");
-            let named = name_some(&listing.skipped);
-            note(format!("Skipped {number} without resources: {named}"));
+            let path_list = name_some(&listing.skipped);
+            note(format!("Skipped {number} without resources: {path_list}"));
         }
         check_unread(&listing.unread, is_pruning)?;
         if is_valid && all.len() == before {
@@ -119,23 +119,23 @@ fn check_unread(paths: &[PathBuf], is_pruning: bool) -> Result<(), CliError> {
     if paths.is_empty() {
         return Ok(());
     }
-    let named = name_some(paths);
+    let path_list = name_some(paths);
     let hint = "resource files end in .yaml, .yml or .json and are not hidden; rename these, or move them out of the directory";
     if is_pruning {
         let message =
-            format!("--prune could delete resources, because nothing is read from {named}");
+            format!("--prune could delete resources, because nothing is read from {path_list}");
         return Err(CliError::failed(message).hint(hint));
     }
-    note(format!("warning: nothing is read from {named}: {hint}"));
+    note(format!("warning: nothing is read from {path_list}: {hint}"));
     Ok(())
 }
 
 fn name_some(paths: &[PathBuf]) -> String {
-    let named = paths.iter().take(NAMED_MAX);
-    let named: Vec<String> = named.map(|path| path.display().to_string()).collect();
-    plain(&match paths.len() - named.len() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
+    let first_paths = paths.iter().take(NAMED_MAX);
+    let first_paths: Vec<String> = first_paths.map(|path| path.display().to_string()).collect();
+    plain(&match paths.len() - first_paths.len() {
+        0 => first_paths.join(", "),
+        more => format!("{} and {more} more", first_paths.join(", ")),
     })
 }
 

@@ -30,16 +30,16 @@ struct PruneSelection {
     moved: Vec<json::Resource>,
 }
 
-/// Lists what would be deleted, and checks that the caller may ask for it. `shown` has the
-/// farm's diff for each of `wanted`.
+/// Lists what would be deleted, and checks that the caller may ask for it. `previews` has the
+/// farm's diff for each of `desired_resources`.
 pub(super) async fn plan(
     client: &FarmClient,
     scope: &PruneScope,
-    wanted: &[Resource],
-    shown: &[v1::ApplyResourceResponse],
+    desired_resources: &[Resource],
+    previews: &[v1::ApplyResourceResponse],
 ) -> anyhow::Result<Vec<json::Resource>> {
     let stored = resource::find(client, None).await?;
-    let PruneSelection { deleted, moved } = select(&stored, scope, wanted, shown)?;
+    let PruneSelection { deleted, moved } = select(&stored, scope, desired_resources, previews)?;
     for one in &moved {
         note(plain(&format!(
             "warning: {} {} is not declared, but is never pruned because it came from another team. Declare it, or delete it: oast resource delete {} {}/{}",
@@ -66,12 +66,15 @@ pub(super) async fn plan(
 fn select(
     stored: &[json::Resource],
     scope: &PruneScope,
-    wanted: &[Resource],
-    shown: &[v1::ApplyResourceResponse],
+    desired_resources: &[Resource],
+    previews: &[v1::ApplyResourceResponse],
 ) -> Result<PruneSelection, CliError> {
     // The files and the scope may use the former names of teams.
-    let written: BTreeSet<&str> = wanted.iter().map(|one| one.team().as_str()).collect();
-    let used_teams = written.into_iter();
+    let declared_teams: BTreeSet<&str> = desired_resources
+        .iter()
+        .map(|one| one.team().as_str())
+        .collect();
+    let used_teams = declared_teams.into_iter();
     let mut used_teams: BTreeSet<&str> = used_teams
         .map(|team| resource::current_team(stored, team))
         .collect();
@@ -85,11 +88,11 @@ fn select(
     }
     let team_kind = ResourceKind::Team.as_str();
     // The farm's answers have the keys, which the names in files may differ from.
-    let existing = shown.iter().filter(|answer| !answer.created);
+    let existing = previews.iter().filter(|answer| !answer.created);
     let declared: BTreeSet<(&str, &str)> = existing.map(|it| (&*it.kind, &*it.name)).collect();
     let is_declared = |one: &json::Resource| declared.contains(&(&*one.kind, &*one.name));
-    let kept = stored.iter().filter(|one| is_declared(one) || one.moved);
-    used_teams.extend(kept.map(|one| one.team.as_str()));
+    let retained_resources = stored.iter().filter(|one| is_declared(one) || one.moved);
+    used_teams.extend(retained_resources.map(|one| one.team.as_str()));
     // The farm lists each kind after those that it can refer to.
     let undeclared = stored.iter().rev().filter(|one| {
         let is_in_scope = match scope {
@@ -101,9 +104,9 @@ fn select(
         is_in_scope && !one.deleting && !is_declared(one)
     });
     let (moved, deleted): (Vec<_>, Vec<_>) = undeclared.cloned().partition(|one| one.moved);
-    let created = wanted
+    let created = desired_resources
         .iter()
-        .zip(shown)
+        .zip(previews)
         .filter(|(_, answer)| answer.created);
     for (new, _) in created {
         let (kind, name, team) = (new.kind().as_str(), new.name(), new.team());
@@ -122,13 +125,13 @@ fn select(
 
 /// The line of a resource in the diff.
 pub(super) fn render(resource: &json::Resource) -> String {
-    let named = plain(&format!("{} {}", resource.kind, resource.name));
+    let label = plain(&format!("{} {}", resource.kind, resource.name));
     let effect = match resource.kind == ResourceKind::Fleet.as_str() {
         true => "deleted with its secrets",
         false => "deleted",
     };
     let team = plain(&resource.team);
-    format!("\u{1b}[31m- {named}\u{1b}[0m (team {team}, not declared: {effect})")
+    format!("\u{1b}[31m- {label}\u{1b}[0m (team {team}, not declared: {effect})")
 }
 
 /// Deletes the resources, and removes from the list those that the farm refuses to delete.
@@ -138,7 +141,7 @@ pub(super) async fn delete(
 ) -> anyhow::Result<ProcessExit> {
     let mut exit = ProcessExit::Ok;
     for one in std::mem::take(undeclared) {
-        let named = plain(&format!("{} {}", one.kind, one.name));
+        let label = plain(&format!("{} {}", one.kind, one.name));
         let deleted = match send(client, &one, false).await {
             Ok(deleted) => deleted,
             Err(status) => {
@@ -147,7 +150,7 @@ pub(super) async fn delete(
                     return Err(status.into());
                 }
                 note(format!(
-                    "error: {named} was not deleted: {}",
+                    "error: {label} was not deleted: {}",
                     plain(status.message())
                 ));
                 continue;
@@ -156,7 +159,7 @@ pub(super) async fn delete(
         if one.kind == ResourceKind::Fleet.as_str() {
             resource::await_teardown(client, &one.name).await?;
         }
-        note(format!("{named} was deleted."));
+        note(format!("{label} was deleted."));
         for warning in &deleted.warnings {
             note(format!("warning: {}", plain(warning)));
         }

@@ -36,8 +36,8 @@ pub fn run(run: &str, step: Option<&str>, connect: &ConnectArgs) -> anyhow::Resu
         let step = match step {
             // The farm validates step numbers itself.
             Some(step) if step.parse::<u32>().is_err() => {
-                let found = crate::command::run::get(&client, &run).await?;
-                u32::try_from(crate::command::step::number(&found, step)?).ok()
+                let run_record = crate::command::run::get(&client, &run).await?;
+                u32::try_from(crate::command::step::number(&run_record, step)?).ok()
             }
             Some(step) => step.parse().ok(),
             None => None,

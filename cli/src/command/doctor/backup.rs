@@ -21,8 +21,8 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
     let mut answers = Vec::new();
     for _ in client.addresses() {
         let mut operator = client.member().operator();
-        let asked = operator.get_backup_status(v1::GetBackupStatusRequest {});
-        if let Ok(Ok(answer)) = timeout(&SystemClock, ANSWER, asked).await {
+        let call = operator.get_backup_status(v1::GetBackupStatusRequest {});
+        if let Ok(Ok(answer)) = timeout(&SystemClock, ANSWER, call).await {
             answers.push(answer.into_inner());
         }
         client.fail_over();
@@ -35,7 +35,7 @@ fn judge(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
         return Vec::new();
     };
     let limited =
-        |found: String, fix: &str| finding("backup", PreflightOutcome::Limited, found, Some(fix));
+        |detail: String, fix: &str| finding("backup", PreflightOutcome::Limited, detail, Some(fix));
     let is_scheduled = answers.iter().any(|answer| answer.scheduled);
     let fix = if is_scheduled { RUNBOOK } else { SCHEDULE };
     let mut findings = vec![match &first.last {
@@ -47,16 +47,16 @@ fn judge(answers: &[v1::BackupStatus], now_ms: u64) -> Vec<PreflightFinding> {
         Some(last) => {
             let kind = if last.state_only { ", state only" } else { "" };
             let (age, size, by) = (ago(last.made_at_ms), bytes(last.bytes), plain(&last.by));
-            let found = format!("created {age} by {by} ({size}{kind})");
+            let detail = format!("created {age} by {by} ({size}{kind})");
             match now_ms.saturating_sub(last.made_at_ms) > BACKUP_OLD_MS {
-                true => limited(found, fix),
-                false => finding("backup", PreflightOutcome::Passed, found, None),
+                true => limited(detail, fix),
+                false => finding("backup", PreflightOutcome::Passed, detail, None),
             }
         }
     }];
     for answer in answers.iter().filter(|answer| !answer.problem.is_empty()) {
-        let found = format!("member {}: {}", answer.member, plain(&answer.problem));
-        findings.push(limited(found, RUNBOOK));
+        let detail = format!("member {}: {}", answer.member, plain(&answer.problem));
+        findings.push(limited(detail, RUNBOOK));
     }
     findings
 }

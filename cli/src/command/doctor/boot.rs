@@ -24,11 +24,11 @@ pub(super) fn of_worker(config: &WorkerConfig, host: &[PreflightFinding]) -> Pre
             "run the worker as root, or as a service with `Delegate=yes`",
         )
     } else {
-        let found = "they run in a booted system".to_owned();
-        return finding(NAME, PreflightOutcome::Passed, found, None);
+        let detail = "they run in a booted system".to_owned();
+        return finding(NAME, PreflightOutcome::Passed, detail, None);
     };
-    let found = format!("{cause}, so {STAND_INS}; a worker that can boot is preferred");
-    finding(NAME, PreflightOutcome::Limited, found, Some(fix))
+    let detail = format!("{cause}, so {STAND_INS}; a worker that can boot is preferred");
+    finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
 }
 
 /// Checks the connected workers. There is no finding if the caller sees none that bakes.
@@ -38,19 +38,19 @@ pub(super) async fn of_farm(client: &FarmClient) -> Option<PreflightFinding> {
     }
     Some(match has_worker(client, BOOT_CAPABILITY).await? {
         true => {
-            let found = "a connected worker can boot images".to_owned();
-            finding(NAME, PreflightOutcome::Passed, found, None)
+            let detail = "a connected worker can boot images".to_owned();
+            finding(NAME, PreflightOutcome::Passed, detail, None)
         }
         false => {
-            let found = format!("no connected worker can boot images, so {STAND_INS}");
+            let detail = format!("no connected worker can boot images, so {STAND_INS}");
             let fix = "upgrade a worker and give it control groups; its log shows what is missing";
-            finding(NAME, PreflightOutcome::Limited, found, Some(fix))
+            finding(NAME, PreflightOutcome::Limited, detail, Some(fix))
         }
     })
 }
 
 async fn has_worker(client: &FarmClient, capability: &str) -> Option<bool> {
-    let asked = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let request = v1::ListWorkersRequest {
             page_size: 1,
             capability: capability.to_owned(),
@@ -58,5 +58,5 @@ async fn has_worker(client: &FarmClient, capability: &str) -> Option<bool> {
         };
         member.operator().list_workers(request).await
     });
-    Some(!asked.await.ok()?.workers.is_empty())
+    Some(!call.await.ok()?.workers.is_empty())
 }

@@ -49,8 +49,8 @@ pub(super) async fn check(members: &[String], tls_dir: Option<&Path>) -> Vec<Pre
         let answer = timeout(&SystemClock, TIMEOUT, call(address, &dialer)).await;
         match answer.unwrap_or_else(|late| Err(anyhow::anyhow!("{late}"))) {
             Ok(status) if status.code() == Code::Unauthenticated => {
-                let found = format!("{address} is reachable");
-                findings.push(finding("member", PreflightOutcome::Passed, found, None));
+                let detail = format!("{address} is reachable");
+                findings.push(finding("member", PreflightOutcome::Passed, detail, None));
                 let now = SystemClock.wall().as_millis() / 1000;
                 skews.extend(date(&status).map(|date| (date.abs_diff(now), address)));
             }
@@ -112,9 +112,9 @@ fn date(status: &Status) -> Option<u64> {
 
 fn clock(skew: u64, member: &str) -> PreflightFinding {
     if skew <= SKEW_MAX_SECONDS {
-        let found = format!("within {SKEW_MAX_SECONDS} s of the members");
-        return finding("clock", PreflightOutcome::Passed, found, None);
+        let detail = format!("within {SKEW_MAX_SECONDS} s of the members");
+        return finding("clock", PreflightOutcome::Passed, detail, None);
     }
-    let found = format!("differs by {skew} s from {member}");
-    finding("clock", PreflightOutcome::Failed, found, Some(CLOCK_FIX))
+    let detail = format!("differs by {skew} s from {member}");
+    finding("clock", PreflightOutcome::Failed, detail, Some(CLOCK_FIX))
 }

@@ -135,12 +135,12 @@ async fn worker(exe: &Path, config: &WorkerConfig) -> anyhow::Result<Vec<Preflig
 fn backup(config: &BackupConfig, has_folder: bool) -> Vec<PreflightFinding> {
     let name = "backup";
     let failed =
-        |found: String, fix: &str| finding(name, PreflightOutcome::Failed, found, Some(fix));
-    let (dir, shown) = (&config.dir, config.dir.display());
+        |detail: String, fix: &str| finding(name, PreflightOutcome::Failed, detail, Some(fix));
+    let (dir, dir_display) = (&config.dir, config.dir.display());
     let mut findings = vec![match dir.parent().filter(|parent| !parent.exists()) {
         Some(parent) => failed(
             format!(
-                "{shown} cannot be created, because {} is missing",
+                "{dir_display} cannot be created, because {} is missing",
                 parent.display()
             ),
             "mount the volume for backups, or correct `backup.dir`",
@@ -180,21 +180,24 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
         tempfile::tempfile_in(nearest)?;
         Ok(rustix::fs::statvfs(nearest)?)
     });
-    let shown = path.display();
+    let path_display = path.display();
     match space.map(|space| space.f_bavail.saturating_mul(space.f_frsize)) {
         Ok(free) if free > reserve => {
-            let found = format!("{user} can write to {shown}, {} MiB free", free >> 20);
-            finding(name, PreflightOutcome::Passed, found, None)
+            let detail = format!(
+                "{user} can write to {path_display}, {} MiB free",
+                free >> 20
+            );
+            finding(name, PreflightOutcome::Passed, detail, None)
         }
         Ok(free) => {
-            let found = format!(
-                "{shown} has {} MiB free, less than `disk_reserve`",
+            let detail = format!(
+                "{path_display} has {} MiB free, less than `disk_reserve`",
                 free >> 20
             );
             finding(
                 name,
                 PreflightOutcome::Failed,
-                found,
+                detail,
                 Some("free up space, or enlarge the disk"),
             )
         }
@@ -203,7 +206,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
             finding(
                 name,
                 PreflightOutcome::Failed,
-                format!("{user} cannot write to {shown}: {err}"),
+                format!("{user} cannot write to {path_display}: {err}"),
                 Some(fix),
             )
         }
@@ -212,7 +215,7 @@ fn folder(name: &str, path: &Path, reserve: u64) -> PreflightFinding {
 
 /// Looks for the marker file that every member keeps in the store, other than the host's own.
 fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
-    let (name, shown) = ("shared store", store.display());
+    let (name, path_display) = ("shared store", store.display());
     let (_, has_marker) = as_service(|| {
         let mut markers = fs::read_dir(store.join("members"))?.flatten();
         Ok(markers.any(|marker| marker.file_name().to_str() != own))
@@ -221,15 +224,15 @@ fn shared_store(store: &Path, own: Option<&str>) -> PreflightFinding {
         return finding(
             name,
             PreflightOutcome::Passed,
-            format!("members write to {shown}"),
+            format!("members write to {path_display}"),
             None,
         );
     }
-    let found = format!("no member of this version on another host writes to {shown}");
+    let detail = format!("no member of this version on another host writes to {path_display}");
     finding(
         name,
         PreflightOutcome::Failed,
-        found,
+        detail,
         Some("mount the members' shared directory at `store_dir`"),
     )
 }
@@ -265,25 +268,30 @@ fn service_ids(data: &Path) -> Option<PreflightFinding> {
             None,
         ));
     }
-    let found = format!(
+    let detail = format!(
         "user {user} lacks {IDS_NEEDED} IDs in {}",
         lacking.join(" and ")
     );
     let fix =
         format!("add the line {user}:FIRST:{IDS_NEEDED}, with a range that no other line uses");
-    Some(finding(name, PreflightOutcome::Failed, found, Some(&fix)))
+    Some(finding(name, PreflightOutcome::Failed, detail, Some(&fix)))
 }
 
 fn check_readable(name: &str, path: &Path) -> PreflightFinding {
-    let shown = path.display();
+    let path_display = path.display();
     match fs::read(path) {
-        Ok(_) => finding(name, PreflightOutcome::Passed, shown.to_string(), None),
+        Ok(_) => finding(
+            name,
+            PreflightOutcome::Passed,
+            path_display.to_string(),
+            None,
+        ),
         Err(err) => {
             let fix = "copy the directory that `oast operator pki issue member` wrote to this host";
             finding(
                 name,
                 PreflightOutcome::Failed,
-                format!("read {shown}: {err}"),
+                format!("read {path_display}: {err}"),
                 Some(fix),
             )
         }
@@ -312,12 +320,12 @@ fn certificate(dir: &Path) -> PreflightFinding {
             )
         }
         Some(own) if now < own.not_before() => {
-            let found = format!("{} is not valid yet", path.display());
+            let detail = format!("{} is not valid yet", path.display());
             let fix = format!(
                 "{}. If the clock is right, start a member, which renews the certificate; on a worker, delete the file and join again",
                 connectivity::CLOCK_FIX
             );
-            finding(name, PreflightOutcome::Failed, found, Some(&fix))
+            finding(name, PreflightOutcome::Failed, detail, Some(&fix))
         }
         Some(own) => finding(
             name,

@@ -19,7 +19,7 @@ const FIX: &str = "see docs/runbooks/secrets-unusable.md";
 
 /// Compares a member's configured keys with the key that its farm last used.
 pub(super) fn configured(config: &CoordinatorConfig) -> PreflightFinding {
-    let (outcome, found) = match (SealingKeys::load(config), last_seen_key(&config.data_dir)) {
+    let (outcome, detail) = match (SealingKeys::load(config), last_seen_key(&config.data_dir)) {
         (Err(err), _) => (PreflightOutcome::Failed, chain(&err).to_string()),
         (Ok(keys), Some(key)) if !keys.has(&key) => {
             let missing = SecretError::NoEncryptionKey(key);
@@ -27,12 +27,12 @@ pub(super) fn configured(config: &CoordinatorConfig) -> PreflightFinding {
         }
         (Ok(_), Some(key)) => (PreflightOutcome::Passed, format!("{key}, the farm's key")),
         (Ok(keys), None) => {
-            let found = format!("{}, which must match on all members", keys.preferred());
-            (PreflightOutcome::Passed, found)
+            let detail = format!("{}, which must match on all members", keys.preferred());
+            (PreflightOutcome::Passed, detail)
         }
     };
     let fix = (outcome == PreflightOutcome::Failed).then_some(FIX);
-    finding("encryption key", outcome, found, fix)
+    finding("encryption key", outcome, detail, fix)
 }
 
 /// Asks each member for its findings. Members of earlier versions have none, and only farm
@@ -41,8 +41,8 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
     let mut findings = Vec::new();
     for _ in client.addresses() {
         let mut operator = client.member().operator();
-        let asked = operator.get_keys(v1::GetKeysRequest {});
-        let answer = timeout(&SystemClock, ANSWER, asked).await;
+        let call = operator.get_keys(v1::GetKeysRequest {});
+        let answer = timeout(&SystemClock, ANSWER, call).await;
         client.fail_over();
         let Ok(Ok(keys)) = answer else {
             continue;
@@ -53,8 +53,8 @@ pub(super) async fn of_members(client: &FarmClient) -> Vec<PreflightFinding> {
             (PreflightOutcome::Limited, keys.warnings),
         ] {
             for why in all {
-                let found = format!("member {}: {}", keys.member, plain(&why));
-                findings.push(finding("secrets", outcome, found, Some(FIX)));
+                let detail = format!("member {}: {}", keys.member, plain(&why));
+                findings.push(finding("secrets", outcome, detail, Some(FIX)));
             }
         }
     }

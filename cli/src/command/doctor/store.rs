@@ -23,11 +23,11 @@ const FIX: &str = "see docs/runbooks/shared-store.md";
 
 /// The members that report a fault. A farm of an earlier version reports nothing.
 pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
-    let asked = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let request = v1::GetStoreStatusRequest {};
         member.operator().get_store_status(request).await
     });
-    let members = asked.await.map(|found| found.members).unwrap_or_default();
+    let members = call.await.map(|found| found.members).unwrap_or_default();
     let faulty = members.into_iter().filter(|member| {
         let mut faults = FolderState::FAULTS.into_iter();
         faults.any(|fault| fault.name() == member.state)
@@ -46,11 +46,11 @@ pub(super) fn hang(folder: &Path) -> Option<PreflightFinding> {
     let probe = move || give.send(rustix::fs::statvfs(&path).is_ok());
     std::thread::Builder::new().spawn(probe).ok()?;
     answer.recv_timeout(HANG).err()?;
-    let found = format!("{} did not respond within {HANG:?}", folder.display());
+    let detail = format!("{} did not respond within {HANG:?}", folder.display());
     Some(finding(
         "shared store",
         PreflightOutcome::Failed,
-        found,
+        detail,
         Some(FIX),
     ))
 }

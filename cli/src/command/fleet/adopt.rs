@@ -96,8 +96,8 @@ pub async fn adopt(args: &AdoptArgs, output: OutputArgs) -> anyhow::Result<Proce
     let plan = adopter
         .plan_adoption(&target.scale_set, &spec, set.count)
         .await?;
-    let done = format!("Adopted as {name}. Next: oast apply -f {file}");
-    apply(&adopter, &plan, target, output, &done).await
+    let success_message = format!("Adopted as {name}. Next: oast apply -f {file}");
+    apply(&adopter, &plan, target, output, &success_message).await
 }
 
 /// Releases a scale set.
@@ -119,7 +119,7 @@ async fn apply(
     plan: &AdoptionPlan,
     args: &ScaleSetArgs,
     output: OutputArgs,
-    done: &str,
+    success_message: &str,
 ) -> anyhow::Result<ProcessExit> {
     output.one(&args.scale_set, plan, || render(plan))?;
     if !plan.blockers.is_empty() {
@@ -132,7 +132,7 @@ async fn apply(
         return Ok(DECLINED);
     }
     adopter.apply(plan).await?;
-    note(done);
+    note(success_message);
     Ok(ProcessExit::Ok)
 }
 

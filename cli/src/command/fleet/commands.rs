@@ -122,13 +122,13 @@ pub async fn list(
         find(&client, &args.fleet, id).await?;
         return follow(&client, output, &args.fleet, id).await;
     }
-    let found = json::ListCommandsResponse::from(fetch(&client, &args.fleet).await?);
+    let response = json::ListCommandsResponse::from(fetch(&client, &args.fleet).await?);
     if output.format == OutputFormat::Name {
-        for execution in &found.executions {
+        for execution in &response.executions {
             output.one(&execution.id, execution, String::new)?;
         }
     } else {
-        output.one(&args.fleet, &found, || overview(&found))?;
+        output.one(&args.fleet, &response, || overview(&response))?;
     }
     Ok(ProcessExit::Ok)
 }
@@ -212,7 +212,7 @@ async fn follow(
 ) -> anyhow::Result<ProcessExit> {
     let mut follower = StreamFollower::new(client);
     follower.command_log(id);
-    let ended = follower
+    let follow_end = follower
         .until_end(None, |event, _| {
             match event {
                 FollowEvent::Lines(found) => {
@@ -231,7 +231,7 @@ async fn follow(
             Ok(())
         })
         .await?;
-    if ended != FollowEnd::Itself {
+    if follow_end != FollowEnd::Itself {
         note(format!(
             "\n{id} is still running.\n  To follow it: oast fleet commands {fleet} {id}\n  To stop it:   oast fleet cancel {fleet} {id}"
         ));
@@ -254,9 +254,9 @@ fn outcome(execution: &v1::CommandExecution) -> String {
     }
 }
 
-fn overview(found: &json::ListCommandsResponse) -> String {
+fn overview(response: &json::ListCommandsResponse) -> String {
     let mut text = String::new();
-    for job in &found.jobs {
+    for job in &response.jobs {
         let next = match (job.waiting.as_str(), job.next_at_ms) {
             ("", 0) => "never runs".to_owned(),
             ("", at) => format!("runs next at {}", Timestamp::from_millis(at)),
@@ -265,10 +265,10 @@ fn overview(found: &json::ListCommandsResponse) -> String {
         let line = format!("Job {} ({}) {next}", job.command, job.schedules.join(", "));
         let _ = writeln!(text, "{}", plain(&line));
     }
-    if found.executions.is_empty() {
+    if response.executions.is_empty() {
         return text + "No command has run yet.\n";
     }
-    let rows = found.executions.iter().map(|one| {
+    let rows = response.executions.iter().map(|one| {
         let cause = [&one.cause, &one.rollout, &one.requested_by];
         let notes = [&one.reason, &one.note];
         let joined = |parts: &[&String], between: &str| {

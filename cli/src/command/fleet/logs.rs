@@ -78,7 +78,7 @@ pub async fn logs(
         follow: args.follow,
     });
     let mut is_empty = true;
-    let ended = follower.until_end(None, |event, _| {
+    let follow_end = follower.until_end(None, |event, _| {
         match event {
             FollowEvent::FleetLines(found) => {
                 is_empty &= found.lines.is_empty();
@@ -89,7 +89,7 @@ pub async fn logs(
         }
         Ok(())
     });
-    if ended.await? == FollowEnd::Interrupted {
+    if follow_end.await? == FollowEnd::Interrupted {
         return Ok(ProcessExit::Interrupted);
     }
     if is_empty {
@@ -98,9 +98,13 @@ pub async fn logs(
     Ok(ProcessExit::Ok)
 }
 
-fn print(found: v1::FleetLogLines, output: OutputArgs, args: &FleetLogsArgs) -> anyhow::Result<()> {
+fn print(
+    log_lines: v1::FleetLogLines,
+    output: OutputArgs,
+    args: &FleetLogsArgs,
+) -> anyhow::Result<()> {
     let mut out = anstream::stdout().lock();
-    for line in found.lines {
+    for line in log_lines.lines {
         let text = match output.is_text() {
             true if args.no_prefix => log_text(&line, None),
             true => {
@@ -113,7 +117,7 @@ fn print(found: v1::FleetLogLines, output: OutputArgs, args: &FleetLogsArgs) -> 
         };
         writeln!(out, "{text}")?;
     }
-    for notice in found.notices {
+    for notice in log_lines.notices {
         if output.is_text() {
             out.flush()?;
             note(format!("({})", plain(&notice.text)));

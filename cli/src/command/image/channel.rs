@@ -217,13 +217,13 @@ pub async fn revoke(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
             override_reason: String::new(),
             reason: args.reason.clone(),
         };
-        let begun = client
+        let begin_result = client
             .call(|member| {
                 let request = request.clone();
                 async move { member.fleets().begin_rollout(request).await }
             })
             .await;
-        match begun {
+        match begin_result {
             Ok(_) => note(format!("{} rolls back to {}", fleet.fleet, fleet.back_to)),
             Err(status) => note(format!(
                 "The rollback of {} was not accepted: {}",
@@ -274,22 +274,26 @@ pub async fn instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
         version: args.version.clone(),
         package: String::new(),
     };
-    let found = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.images().find_instances(request).await }
         })
         .await?;
-    let mut text = match found.fleets.is_empty() {
+    let mut text = match response.fleets.is_empty() {
         true => format!("No observed instance runs {}.\n", args.version),
-        false => render_affected_fleets(&found.fleets),
+        false => render_affected_fleets(&response.fleets),
     };
-    if !found.unseen.is_empty() {
-        let _ = writeln!(text, "Not currently observed: {}", found.unseen.join(", "));
+    if !response.unseen.is_empty() {
+        let _ = writeln!(
+            text,
+            "Not currently observed: {}",
+            response.unseen.join(", ")
+        );
     }
     args.output.one(
         &args.version,
-        &json::FindInstancesResponse::from(found),
+        &json::FindInstancesResponse::from(response),
         || text,
     )?;
     Ok(ProcessExit::Ok)
@@ -350,8 +354,8 @@ async fn delete_channel(
     (image, channel): (&str, &str),
     mut version: v1::ImageVersion,
 ) -> anyhow::Result<ProcessExit> {
-    let (place, kept) = (&args.version, version.version.clone());
-    let question = format!("Delete channel {place}, which points to {kept}?");
+    let (place, target_version) = (&args.version, version.version.clone());
+    let question = format!("Delete channel {place}, which points to {target_version}?");
     if !confirm(&question, args.yes)? {
         return Ok(DECLINED);
     }
@@ -367,7 +371,7 @@ async fn delete_channel(
         })
         .await?;
     version.channels.retain(|other| other != channel);
-    let text = format!("channel {place} was deleted; {kept} is kept\n");
+    let text = format!("channel {place} was deleted; {target_version} is kept\n");
     args.output
         .one(place, &json::ImageVersion::from(version), || text)?;
     Ok(ProcessExit::Ok)

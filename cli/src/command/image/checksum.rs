@@ -109,16 +109,18 @@ impl ChecksumArgs {
 impl PlannedChecksum {
     /// Hashes the exported file, and writes the checksum and its signature.
     pub fn write(self) -> anyhow::Result<()> {
-        let shown = self.file.display();
-        note(format!("Hashing {shown} for its checksum."));
-        let hasher = hash_file(&self.file).with_context(|| format!("cannot read {shown}"))?;
+        let path_display = self.file.display();
+        note(format!("Hashing {path_display} for its checksum."));
+        let hasher =
+            hash_file(&self.file).with_context(|| format!("cannot read {path_display}"))?;
         let (signed, key) = match self.signer {
             ChecksumSigner::User { subject, key } => {
                 (hasher.sign(&self.name, &subject, &key), key.public().id())
             }
             ChecksumSigner::Farm { signed, key } => {
                 if !signed.text.starts_with(&hasher.line(&self.name)) {
-                    let message = format!("{shown} does not have the SHA-256 that the farm signed");
+                    let message =
+                        format!("{path_display} does not have the SHA-256 that the farm signed");
                     let hint = "do not use it; export it again with --force";
                     return Err(CliError::failed(message).hint(hint).into());
                 }

@@ -88,7 +88,7 @@ pub async fn run(args: &DiffArgs) -> anyhow::Result<ProcessExit> {
         compare_records(&from, &to)?
     } else {
         let old = from.open(client.as_ref()).await?;
-        let found = match (&from, &to) {
+        let diff = match (&from, &to) {
             // Download the disk only once if both names refer to it.
             (ImageArgument::Version(from), ImageArgument::Version(to))
                 if from.digest == to.digest =>
@@ -98,12 +98,12 @@ pub async fn run(args: &DiffArgs) -> anyhow::Result<ProcessExit> {
             _ => diff::diff(&old.disk, &to.open(client.as_ref()).await?.disk)?,
         };
         DiffOutput {
-            changes: found.has_changes(),
-            from: side(&from, found.from),
-            to: side(&to, found.to),
-            packages: found.packages,
-            files: Some(found.files),
-            boot: Some(found.boot),
+            changes: diff.has_changes(),
+            from: side(&from, diff.from),
+            to: side(&to, diff.to),
+            packages: diff.packages,
+            files: Some(diff.files),
+            boot: Some(diff.boot),
         }
     };
     args.output
@@ -221,11 +221,11 @@ fn heading(text: &mut String, what: &str, changes: impl Iterator<Item = ChangeKi
         (number > 0).then(|| format!("{number} {}", change.label()))
     });
     let parts: Vec<_> = parts.collect();
-    let said = match parts.is_empty() {
+    let summary = match parts.is_empty() {
         true => "no changes".to_owned(),
         false => parts.join(", "),
     };
-    let _ = writeln!(text, "{what}: {said}");
+    let _ = writeln!(text, "{what}: {summary}");
 }
 
 fn detail(file: &FileChange) -> String {

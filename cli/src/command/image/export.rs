@@ -286,17 +286,17 @@ struct PartialFile {
 }
 
 impl PartialFile {
-    fn new(wanted: &Path) -> anyhow::Result<PartialFile> {
-        let mut name = wanted
+    fn new(destination: &Path) -> anyhow::Result<PartialFile> {
+        let mut name = destination
             .file_name()
             .context("the file needs a name")?
             .to_owned();
         name.push(format!(".{:08x}.part", random::number() & 0xffff_ffff));
-        let path = wanted.with_file_name(name);
+        let path = destination.with_file_name(name);
         let file = OpenOptions::new().write(true).create_new(true).open(&path);
-        let file = file.map_err(|err| failure(wanted, err))?;
+        let file = file.map_err(|err| failure(destination, err))?;
         Ok(PartialFile {
-            wanted: wanted.to_owned(),
+            wanted: destination.to_owned(),
             path,
             file,
             expected: 0,
@@ -372,7 +372,7 @@ impl PartialFile {
         self.file
             .sync_all()
             .map_err(|err| failure(&self.wanted, err))?;
-        let named = if force {
+        let rename_result = if force {
             std::fs::rename(&self.path, &self.wanted)
         } else {
             // Unlike a rename, a link never replaces a file created in the meantime.
@@ -382,7 +382,7 @@ impl PartialFile {
                 _ => std::fs::rename(&self.path, &self.wanted),
             })
         };
-        named.map_err(|err| failure(&self.wanted, err))?;
+        rename_result.map_err(|err| failure(&self.wanted, err))?;
         self.named = force || !self.path.exists();
         Ok(())
     }

@@ -68,24 +68,25 @@ pub async fn run(args: &LintArgs) -> anyhow::Result<ProcessExit> {
             .filter(|finding| finding.severity == severity)
             .count()
     };
-    let judged = LintOutput {
+    let lint_output = LintOutput {
         image: subject.name().to_owned(),
         cloud: "azure",
         errors: number(LintSeverity::Error),
         warnings: number(LintSeverity::Warning),
         report,
     };
-    args.output
-        .one(&judged.image, &judged, || render_report(&judged))?;
-    Ok(match judged.report.has_errors() {
+    args.output.one(&lint_output.image, &lint_output, || {
+        render_report(&lint_output)
+    })?;
+    Ok(match lint_output.report.has_errors() {
         true => ProcessExit::Failed,
         false => ProcessExit::Ok,
     })
 }
 
-fn render_report(judged: &LintOutput) -> String {
+fn render_report(report: &LintOutput) -> String {
     let mut text = String::new();
-    for finding in &judged.report.findings {
+    for finding in &report.report.findings {
         let word = match finding.severity {
             LintSeverity::Error => "error",
             LintSeverity::Warning => "warning",
@@ -99,31 +100,31 @@ fn render_report(judged: &LintOutput) -> String {
         );
         let _ = writeln!(text, "  fix: {}", plain(&finding.fix));
     }
-    if !judged.report.findings.is_empty() {
+    if !report.report.findings.is_empty() {
         text.push('\n');
     }
     text += &facts(&[
-        ("Image", judged.image.clone()),
+        ("Image", report.image.clone()),
         (
             "Found",
             format!(
                 "{}, {}",
-                count(judged.errors, "error"),
-                count(judged.warnings, "warning")
+                count(report.errors, "error"),
+                count(report.warnings, "warning")
             ),
         ),
-        ("Generation", render_fits(&judged.report.generations)),
-        ("Security type", render_fits(&judged.report.security_types)),
-        ("OS state", render_fits(&judged.report.os_states)),
-        ("Disk controller", render_fits(&judged.report.controllers)),
-        ("Guest features", render_fits(&judged.report.guest_features)),
+        ("Generation", render_fits(&report.report.generations)),
+        ("Security type", render_fits(&report.report.security_types)),
+        ("OS state", render_fits(&report.report.os_states)),
+        ("Disk controller", render_fits(&report.report.controllers)),
+        ("Guest features", render_fits(&report.report.guest_features)),
     ]);
     for fit in [
-        &judged.report.generations,
-        &judged.report.security_types,
-        &judged.report.os_states,
-        &judged.report.controllers,
-        &judged.report.guest_features,
+        &report.report.generations,
+        &report.report.security_types,
+        &report.report.os_states,
+        &report.report.controllers,
+        &report.report.guest_features,
     ]
     .into_iter()
     .flatten()

@@ -50,29 +50,29 @@ pub async fn instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
         version,
         package: package.clone(),
     };
-    let found = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.images().find_instances(request).await }
         })
         .await;
     // An earlier leader ignores the package, and then refuses the empty version.
-    let is_outdated = match &found {
-        Ok(found) => found.package.is_empty(),
+    let is_outdated = match &response {
+        Ok(response) => response.package.is_empty(),
         Err(status) => request.version.is_empty() && status.code() == tonic::Code::InvalidArgument,
     };
     if is_outdated {
         let error = CliError::failed("this farm cannot search for packages");
         return Err(error.hint("upgrade its members").into());
     }
-    let found = json::FindInstancesResponse::from(found?);
+    let response = json::FindInstancesResponse::from(response?);
     args.output
-        .one(package, &found, || render(package, &found))?;
+        .one(package, &response, || render(package, &response))?;
     Ok(ProcessExit::Ok)
 }
 
-fn render(query: &str, found: &json::FindInstancesResponse) -> String {
-    let rows = found.packages.iter().filter_map(|used| {
+fn render(query: &str, response: &json::FindInstancesResponse) -> String {
+    let rows = response.packages.iter().filter_map(|used| {
         let package = used.package.as_ref()?;
         Some([
             used.fleet.clone(),
@@ -93,7 +93,7 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         "TYPE",
         "FOUND IN",
     ];
-    let mut text = match found.packages.is_empty() {
+    let mut text = match response.packages.is_empty() {
         true => format!(
             "No fleet runs a version that lists {}.\nThis covers only the fleets that you may view; \
              `oast image usage NAME` lists those of other teams on an image that you share.\n",
@@ -101,16 +101,16 @@ fn render(query: &str, found: &json::FindInstancesResponse) -> String {
         ),
         false => table(heading, rows),
     };
-    if found.truncated {
+    if response.truncated {
         text.push_str(
             "More matches are not shown; search for a longer name or a specific version.\n",
         );
     }
     for (label, names) in [
-        ("Not currently observed", &found.unseen),
+        ("Not currently observed", &response.unseen),
         (
             "Application packages not recorded (bake again)",
-            &found.unlisted,
+            &response.unlisted,
         ),
     ] {
         if !names.is_empty() {

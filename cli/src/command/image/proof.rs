@@ -107,19 +107,20 @@ pub async fn verify_image(args: &VerifyArgs) -> anyhow::Result<ProcessExit> {
     let (version, key, own, proof) = match &args.version {
         Some(version) => {
             let client = args.connect.client()?;
-            let found = get(&client, version).await?;
-            if let Some(why) = super::export::revocation_message(&found) {
+            let image_version = get(&client, version).await?;
+            if let Some(why) = super::export::revocation_message(&image_version) {
                 note(format!("{why}. The following only shows its origin."));
             }
             let (key, own) = match keys {
                 Some(keys) => {
-                    let envelope = document_of(&client, &found.version, "provenance").await?;
+                    let envelope =
+                        document_of(&client, &image_version.version, "provenance").await?;
                     (expected_signer(&envelope, &keys), false)
                 }
-                None => (farm_key(&client, &found.version).await?, true),
+                None => (farm_key(&client, &image_version.version).await?, true),
             };
-            let proof = verify_from_farm(&client, &found, &key, args.no_disk).await?;
-            (Some(found.version), key, own, proof)
+            let proof = verify_from_farm(&client, &image_version, &key, args.no_disk).await?;
+            (Some(image_version.version), key, own, proof)
         }
         None => {
             let keys = keys.context("clap wants a key")?;
@@ -153,20 +154,24 @@ fn render_verdict(verdict: &VerifyOutput) -> String {
     }
     text.push('\n');
     let build = &verdict.statement.predicate.build_definition;
-    let said = |from: &std::collections::BTreeMap<String, serde_json::Value>, key: &str| match from
-        .get(key)
-    {
-        None | Some(serde_json::Value::Null) => String::new(),
-        Some(serde_json::Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    };
+    let field_text =
+        |from: &std::collections::BTreeMap<String, serde_json::Value>, key: &str| match from
+            .get(key)
+        {
+            None | Some(serde_json::Value::Null) => String::new(),
+            Some(serde_json::Value::String(text)) => text.clone(),
+            Some(other) => other.to_string(),
+        };
     let details = &verdict.statement.predicate.run_details;
     text += &facts(&[
         ("Signed by", details.builder.id.clone()),
-        ("Repository", said(&build.external_parameters, "repository")),
-        ("Commit", said(&build.external_parameters, "commit")),
-        ("Base", said(&build.external_parameters, "base")),
-        ("Worker", said(&build.internal_parameters, "worker")),
+        (
+            "Repository",
+            field_text(&build.external_parameters, "repository"),
+        ),
+        ("Commit", field_text(&build.external_parameters, "commit")),
+        ("Base", field_text(&build.external_parameters, "base")),
+        ("Worker", field_text(&build.internal_parameters, "worker")),
         ("Bake", details.metadata.invocation_id.clone()),
         ("Inputs", build.resolved_dependencies.len().to_string()),
     ]);
@@ -178,14 +183,14 @@ fn render_verdict(verdict: &VerifyOutput) -> String {
 /// # Errors
 /// Verification failed.
 pub async fn signed_provenance(client: &FarmClient, version: &str) -> anyhow::Result<String> {
-    let found = get(client, version).await?;
+    let image_version = get(client, version).await?;
     let key = farm_key(client, version).await?;
-    let proof = verify_from_farm(client, &found, &key, true).await?;
+    let proof = verify_from_farm(client, &image_version, &key, true).await?;
     let statement = &proof.statement.predicate;
     Ok(format!(
         "{version} is signed by {}: {} packages in its SBOM, {} inputs by digest (oast image verify {version})",
         statement.run_details.builder.id,
-        found.package_count,
+        image_version.package_count,
         statement.build_definition.resolved_dependencies.len(),
     ))
 }

@@ -119,13 +119,15 @@ async fn change(
 
 /// A line that says which teams may use an image.
 pub(super) fn describe_grants(image: &str, all: bool, teams: &[String]) -> String {
-    let (image, named) = (plain(image), teams.join(", "));
-    let named = plain(&named);
+    let (image, team_list) = (plain(image), teams.join(", "));
+    let team_list = plain(&team_list);
     match (all, teams.is_empty()) {
         (false, true) => format!("{image} is not shared\n"),
-        (false, false) => format!("{image} is shared with {named}\n"),
+        (false, false) => format!("{image} is shared with {team_list}\n"),
         (true, true) => format!("{image} is shared with all teams\n"),
-        (true, false) => format!("{image} is shared with all teams, and by name with {named}\n"),
+        (true, false) => {
+            format!("{image} is shared with all teams, and by name with {team_list}\n")
+        }
     }
 }
 

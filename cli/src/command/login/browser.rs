@@ -35,7 +35,7 @@ impl BrowserLogin {
         let listener = LoopbackListener::bind(port).await;
         let listener = listener.with_context(|| format!("cannot listen on 127.0.0.1:{port}"))?;
         let verifier = Secret::new(random_value());
-        let begun = client.call(|member| {
+        let sign_in = client.call(|member| {
             let browser = Some(v1::BrowserSignIn {
                 port: listener.port.into(),
                 state: listener.state.clone(),
@@ -45,11 +45,11 @@ impl BrowserLogin {
             let request = v1::BeginSignInRequest { browser };
             async move { member.sign_in().begin_sign_in(request).await }
         });
-        let begun = begun.await?;
+        let sign_in = sign_in.await?;
         Ok(BrowserLogin {
             listener,
             verifier,
-            begun,
+            begun: sign_in,
         })
     }
 

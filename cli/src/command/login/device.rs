@@ -17,39 +17,39 @@ const SLOW_DOWN: Duration = Duration::from_secs(5);
 
 /// Asks the farm for a code.
 pub(super) async fn begin(client: &FarmClient) -> Result<v1::BeginSignInResponse, Status> {
-    let begun = client.call(|member| async move {
+    let sign_in = client.call(|member| async move {
         let request = v1::BeginSignInRequest::default();
         member.sign_in().begin_sign_in(request).await
     });
-    begun.await
+    sign_in.await
 }
 
 /// Shows the code and waits for the user.
 pub(super) async fn finish(
     client: &FarmClient,
-    begun: &v1::BeginSignInResponse,
+    sign_in: &v1::BeginSignInResponse,
 ) -> anyhow::Result<v1::SignedIn> {
     note(plain(&format!(
         "Open {} and enter {}",
-        begun.page, begun.code
+        sign_in.page, sign_in.code
     )));
-    if !begun.whole_page.is_empty() {
-        note(format!("or open {}", plain(&begun.whole_page)));
+    if !sign_in.whole_page.is_empty() {
+        note(format!("or open {}", plain(&sign_in.whole_page)));
     }
     note("If the provider blocks device codes, use `oast login --browser`.");
     let clock = SystemClock::shared();
-    let end = clock.monotonic() + Duration::from_millis(begun.expires_in_ms);
-    let mut interval = Duration::from_millis(begun.interval_ms.max(100));
+    let end = clock.monotonic() + Duration::from_millis(sign_in.expires_in_ms);
+    let mut interval = Duration::from_millis(sign_in.interval_ms.max(100));
     while clock.monotonic() < end {
         clock.sleep(interval).await;
-        let asked = client.call(|member| {
+        let call = client.call(|member| {
             let request = v1::FinishSignInRequest {
-                ticket: begun.ticket.clone(),
+                ticket: sign_in.ticket.clone(),
                 ..v1::FinishSignInRequest::default()
             };
             async move { member.sign_in().finish_sign_in(request).await }
         });
-        let answer = asked.await?;
+        let answer = call.await?;
         if !answer.pending {
             return Ok(answer);
         }

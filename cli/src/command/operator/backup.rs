@@ -90,7 +90,7 @@ pub async fn run(
     connect: &ConnectArgs,
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
-    let done = match command {
+    let result = match command {
         BackupCommand::Create(args) => make(args, connect, output).await,
         BackupCommand::List { dir } => report::list(dir, output),
         BackupCommand::Verify(args) => verify(args, output).await,
@@ -98,7 +98,7 @@ pub async fn run(
         BackupCommand::Restore(args) => restore::run(args, output).await,
     };
     // The farm's own status decides the exit code and the hint.
-    done.map_err(|err| match err.downcast::<FarmBackupError>() {
+    result.map_err(|err| match err.downcast::<FarmBackupError>() {
         Ok(FarmBackupError::Farm(status)) => status.into(),
         Ok(other) => other.into(),
         Err(other) => other,
@@ -131,15 +131,15 @@ async fn save(
         recheck: args.recheck,
     };
     let (source, target) = (FarmSource::new(client.clone()), Arc::clone(backups));
-    let made = with_progress("Saving", output, move |progress| {
+    let backup = with_progress("Saving", output, move |progress| {
         create(&target, &source, options, progress)
     });
-    let made = made.await?;
-    let summary = &made.summary;
-    let more = json!({ "fetchedBytes": made.fetched_bytes, "problems": made.gaps, "newlyLostLogs": made.newly_lost_logs });
-    let fetched = [("transferred", bytes(made.fetched_bytes))];
+    let backup = backup.await?;
+    let summary = &backup.summary;
+    let more = json!({ "fetchedBytes": backup.fetched_bytes, "problems": backup.gaps, "newlyLostLogs": backup.newly_lost_logs });
+    let fetched = [("transferred", bytes(backup.fetched_bytes))];
     report::show(&backups.directory, summary, more, &fetched, output)?;
-    if made.gaps.is_empty() {
+    if backup.gaps.is_empty() {
         let request = v1::RecordBackupRequest {
             made_at_ms: summary.made_at_ms,
             bytes: summary.bytes(),
@@ -161,13 +161,13 @@ async fn save(
             note(format!("Removed {}.", count(removed.len(), "older backup")));
         }
     }
-    let hint = match made.gaps.is_empty() {
+    let hint = match backup.gaps.is_empty() {
         true => {
             "a restore works without logs, so the backup counts as complete, and the next one in this directory does not report them again"
         }
         false => "`oast operator store check` shows how to repair or remove the affected records",
     };
-    let lacking = [made.gaps, made.newly_lost_logs].concat();
+    let lacking = [backup.gaps, backup.newly_lost_logs].concat();
     report::fail_on(&lacking, "the backup was saved, but the farm lacks", hint)
 }
 

@@ -53,17 +53,21 @@ pub async fn run(
 
 async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let found = client.call(|member| async move {
+    let response = client.call(|member| async move {
         let request = v1::ListExportsRequest {};
         member.operator().list_exports(request).await
     });
-    let exports = found.await?.exports.into_iter().map(|export| ExportOutput {
-        destination: export.destination,
-        started_at_ms: export.started_at_ms,
-        backlog: export.backlog,
-        delay_ms: export.delay_ms,
-        losses: export.losses.into_iter().collect(),
-    });
+    let exports = response
+        .await?
+        .exports
+        .into_iter()
+        .map(|export| ExportOutput {
+            destination: export.destination,
+            started_at_ms: export.started_at_ms,
+            backlog: export.backlog,
+            delay_ms: export.delay_ms,
+            losses: export.losses.into_iter().collect(),
+        });
     let exports: Vec<ExportOutput> = exports.collect();
     output.list(
         &exports,

@@ -67,8 +67,8 @@ pub async fn run(
             .into());
     };
     let farm = farm.to_owned();
-    if let Some(said) = connect.addresses() {
-        addresses = said;
+    if let Some(explicit_addresses) = connect.addresses() {
+        addresses = explicit_addresses;
     }
     let read = |name: &str| -> anyhow::Result<String> {
         let path = dir.join(name);
@@ -92,8 +92,8 @@ pub async fn run(
     let end = clock.monotonic() + STARTED;
     loop {
         let mut operator = client.member().operator();
-        let asked = operator.init_farm(request.clone());
-        let why = match timeout(&clock, ANSWER, asked).await {
+        let call = operator.init_farm(request.clone());
+        let why = match timeout(&clock, ANSWER, call).await {
             Ok(Ok(_)) => break,
             Ok(Err(status)) if is_retryable(&status) => status.message().to_owned(),
             Ok(Err(status)) => return Err(status.into()),
@@ -117,14 +117,15 @@ pub async fn run(
     members.mark_bootstrapped(dir)?;
     fs::remove_file(&pending).with_context(|| format!("cannot remove {}", pending.display()))?;
     if let Some(team) = &args.for_team {
-        let known = FarmClient::with_trust(&addresses, Some(&admin), &TlsTrust::trusting(&ca)?)?;
+        let admin_client =
+            FarmClient::with_trust(&addresses, Some(&admin), &TlsTrust::trusting(&ca)?)?;
         let request = v1::ApplyResourceRequest {
             request_id: random::request_id(),
             document: format!("apiVersion: oast/v1\nkind: Team\nname: {team}\nspec: {{}}\n"),
             expected_revision: 0,
             ..v1::ApplyResourceRequest::default()
         };
-        known
+        admin_client
             .call(|member| {
                 let request = request.clone();
                 async move { member.resources().apply_resource(request).await }

@@ -47,10 +47,10 @@ pub async fn run(
     let request_id = random::request_id();
     let keys = match command {
         KeysCommand::List { .. } => {
-            let asked = client.call(|member| async move {
+            let call = client.call(|member| async move {
                 member.operator().get_keys(v1::GetKeysRequest {}).await
             });
-            asked.await?
+            call.await?
         }
         KeysCommand::Rotate { reason, force, yes } => {
             let question =
@@ -63,11 +63,11 @@ pub async fn run(
                 reason: reason.clone(),
                 force: *force,
             };
-            let asked = client.call(|member| {
+            let call = client.call(|member| {
                 let request = request.clone();
                 async move { member.operator().rotate_signing_key(request).await }
             });
-            asked.await?
+            call.await?
         }
         KeysCommand::Reencrypt { yes } => {
             let question = "Change the encryption key? Every member must have the new one.";
@@ -75,11 +75,11 @@ pub async fn run(
                 return Ok(DECLINED);
             }
             let request = v1::ReencryptSecretsRequest { request_id };
-            let asked = client.call(|member| {
+            let call = client.call(|member| {
                 let request = request.clone();
                 async move { member.operator().reencrypt_secrets(request).await }
             });
-            asked.await?
+            call.await?
         }
     };
     let keys = json::FarmKeys::from(keys);

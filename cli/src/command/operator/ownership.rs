@@ -29,9 +29,9 @@ pub(super) fn keeping_owner<T, E: Into<anyhow::Error>>(
     }
     let after = files_of_root(&top);
     let mut created = after.difference(&before);
-    let given = created.try_for_each(|path| lchown(path, Some(user), Some(group)));
+    let chown_result = created.try_for_each(|path| lchown(path, Some(user), Some(group)));
     let value = result?;
-    given.with_context(|| {
+    chown_result.with_context(|| {
         let top = top.display();
         format!(
             "change the owner of {top}; before you start the member: chown -R {user}:{group} {top}"
@@ -57,10 +57,10 @@ pub(super) fn give_to_owner<'n>(
     let below = names
         .into_iter()
         .flat_map(|name| files_of_root(&folder.join(name)));
-    let given = below
+    let chown_result = below
         .chain(top)
         .try_for_each(|path| lchown(path, Some(user), Some(group)));
-    given.with_context(|| {
+    chown_result.with_context(|| {
         let folder = folder.display();
         format!("change the owner of {folder}; run this command as user {user} instead")
     })
@@ -70,8 +70,8 @@ pub(super) fn give_to_owner<'n>(
 /// for it. None if root owns the directory's surroundings.
 fn service_owner(directory: &Path) -> Option<(PathBuf, (u32, u32))> {
     let owner = |path: &Path| {
-        let found = fs::metadata(path).ok()?;
-        (found.uid() != ROOT).then(|| (found.uid(), found.gid()))
+        let metadata = fs::metadata(path).ok()?;
+        (metadata.uid() != ROOT).then(|| (metadata.uid(), metadata.gid()))
     };
     let directory = std::path::absolute(directory).ok()?;
     let mut ancestors = directory.ancestors();
@@ -85,15 +85,15 @@ fn service_owner(directory: &Path) -> Option<(PathBuf, (u32, u32))> {
 fn files_of_root(top: &Path) -> BTreeSet<PathBuf> {
     let (mut files, mut pending) = (BTreeSet::new(), vec![top.to_owned()]);
     while let Some(path) = pending.pop() {
-        let Ok(found) = fs::symlink_metadata(&path) else {
+        let Ok(metadata) = fs::symlink_metadata(&path) else {
             continue;
         };
-        if found.is_dir()
+        if metadata.is_dir()
             && let Ok(entries) = fs::read_dir(&path)
         {
             pending.extend(entries.flatten().map(|entry| entry.path()));
         }
-        if found.uid() == ROOT {
+        if metadata.uid() == ROOT {
             files.insert(path);
         }
     }

@@ -82,16 +82,20 @@ pub async fn run(
 async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request = v1::ListPeersRequest { from_leader: true };
-    let found = client
+    let response = client
         .call(|member| async move { member.operator().list_peers(request).await })
         .await?;
-    let found = json::ListPeersResponse::from(found);
-    output.one(&found.leader.to_string(), &found, || {
-        let leader = match found.leader {
+    let response = json::ListPeersResponse::from(response);
+    output.one(&response.leader.to_string(), &response, || {
+        let leader = match response.leader {
             0 => "no leader".to_owned(),
             leader => format!("member {leader} is the leader"),
         };
-        format!("{}\nterm {}: {leader}\n", peers(&found.peers), found.term)
+        format!(
+            "{}\nterm {}: {leader}\n",
+            peers(&response.peers),
+            response.term
+        )
     })?;
     Ok(ProcessExit::Ok)
 }
@@ -158,55 +162,60 @@ fn ids(members: &[u64]) -> String {
 async fn status(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request = v1::GetRaftStatusRequest {};
-    let found = client
+    let raft_status = client
         .call(|member| async move { member.operator().get_raft_status(request).await })
         .await?;
-    let found = json::RaftStatus::from(found);
-    output.one(&found.role, &found, || {
-        let clock = match found.skew_ms {
+    let raft_status = json::RaftStatus::from(raft_status);
+    output.one(&raft_status.role, &raft_status, || {
+        let clock = match raft_status.skew_ms {
             None => "not measured: too few members respond".to_owned(),
-            Some(ms) if found.barred => {
+            Some(ms) if raft_status.barred => {
                 format!("{ms:+}ms: too far from the other clocks, so this member cannot lead")
             }
             Some(ms) => format!("{ms:+}ms from most voters"),
         };
         let facts = facts(&[
-            ("Member", found.member.to_string()),
-            ("Farm", found.farm.clone()),
-            ("Role", found.role.clone()),
+            ("Member", raft_status.member.to_string()),
+            ("Farm", raft_status.farm.clone()),
+            ("Role", raft_status.role.clone()),
             (
                 "Leader",
-                match found.leader {
+                match raft_status.leader {
                     0 => "none".to_owned(),
                     leader => leader.to_string(),
                 },
             ),
-            ("Term", found.term.to_string()),
-            ("Voters", ids(&found.voters)),
-            ("Learners", ids(&found.learners)),
+            ("Term", raft_status.term.to_string()),
+            ("Voters", ids(&raft_status.voters)),
+            ("Learners", ids(&raft_status.learners)),
             (
                 "Change",
-                match (found.changing, found.outgoing.is_empty()) {
+                match (raft_status.changing, raft_status.outgoing.is_empty()) {
                     (false, _) => "none".to_owned(),
                     (true, true) => "in progress".to_owned(),
-                    (true, false) => format!("in progress from voters {}", ids(&found.outgoing)),
+                    (true, false) => {
+                        format!("in progress from voters {}", ids(&raft_status.outgoing))
+                    }
                 },
             ),
-            ("Log", format!("{} to {}", found.first, found.last)),
-            ("Committed", found.commit.to_string()),
-            ("Applied", found.applied.to_string()),
-            ("Snapshot", number(found.snapshot)),
-            ("Compared", number(found.compared)),
+            (
+                "Log",
+                format!("{} to {}", raft_status.first, raft_status.last),
+            ),
+            ("Committed", raft_status.commit.to_string()),
+            ("Applied", raft_status.applied.to_string()),
+            ("Snapshot", number(raft_status.snapshot)),
+            ("Compared", number(raft_status.compared)),
             (
                 "History",
-                match found.history_missing {
+                match raft_status.history_missing {
                     0 => String::new(),
                     missing => format!("{missing} records are still being fetched"),
                 },
             ),
             ("Clock", clock),
         ]);
-        format!("{facts}\n{}", peers(&found.peers))
+        format!("{facts}\n{}", peers(&raft_status.peers))
     })?;
     Ok(ProcessExit::Ok)
 }
@@ -221,20 +230,20 @@ async fn add(
         request_id: random::request_id(),
         addresses: addresses.to_vec(),
     };
-    let made = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.operator().add_learners(request).await }
         })
         .await?;
-    let json: Vec<_> = made
+    let json: Vec<_> = response
         .members
         .iter()
         .zip(addresses)
         .map(|(id, address)| serde_json::json!({ "id": id, "address": address }))
         .collect();
-    output.one(&ids(&made.members), &json, || {
-        let lines = made.members.iter().zip(addresses);
+    output.one(&ids(&response.members), &json, || {
+        let lines = response.members.iter().zip(addresses);
         lines
             .map(|(id, address)| format!("member {id} at {address}\n"))
             .collect()
@@ -314,15 +323,15 @@ async fn transfer(
         request_id: random::request_id(),
         member: member.unwrap_or(0),
     };
-    let done = client
+    let response = client
         .call(|peer| {
             let request = request.clone();
             async move { peer.operator().transfer_leadership(request).await }
         })
         .await?;
-    let json = serde_json::json!({ "leader": done.leader });
-    output.one(&done.leader.to_string(), &json, || {
-        format!("member {} is the leader\n", done.leader)
+    let json = serde_json::json!({ "leader": response.leader });
+    output.one(&response.leader.to_string(), &json, || {
+        format!("member {} is the leader\n", response.leader)
     })?;
     Ok(ProcessExit::Ok)
 }

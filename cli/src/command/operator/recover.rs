@@ -21,66 +21,68 @@ pub struct Args {
 
 pub fn run(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     if !args.i_accept_that_acknowledged_writes_may_be_lost {
-        let found = keeping_owner(&args.data_dir, || {
+        let survivor = keeping_owner(&args.data_dir, || {
             inspect_survivor(&args.data_dir, &SystemClock)
         })?;
         let json = serde_json::json!({
-            "cluster": found.cluster,
-            "member": found.member,
-            "term": found.last.term,
-            "last": found.last.index,
-            "commit": found.commit,
-            "voters": found.voters,
+            "cluster": survivor.cluster,
+            "member": survivor.member,
+            "term": survivor.last.term,
+            "last": survivor.last.index,
+            "commit": survivor.commit,
+            "voters": survivor.voters,
         });
-        output.one(&found.member.to_string(), &json, || facts(&lines(&found)))?;
+        output.one(&survivor.member.to_string(), &json, || {
+            facts(&lines(&survivor))
+        })?;
         note(
             "Nothing was changed. Compare all remaining members, then recover the one with the \
              highest last entry (term first) with --i-accept-that-acknowledged-writes-may-be-lost.",
         );
         return Ok(ProcessExit::Ok);
     }
-    let done = keeping_owner(&args.data_dir, || recover(&args.data_dir, &SystemClock))?;
-    let cluster = done.cluster.to_string();
+    let recovery = keeping_owner(&args.data_dir, || recover(&args.data_dir, &SystemClock))?;
+    let cluster = recovery.cluster.to_string();
     let json = serde_json::json!({
         "cluster": cluster,
-        "member": done.found.member,
-        "before": done.found.cluster,
-        "epoch": done.cluster.epoch,
-        "kept": done.kept.to_string(),
-        "begun": done.begun.to_string(),
-        "historyLost": done.history_lost,
+        "member": recovery.found.member,
+        "before": recovery.found.cluster,
+        "epoch": recovery.cluster.epoch,
+        "kept": recovery.kept.to_string(),
+        "begun": recovery.begun.to_string(),
+        "historyLost": recovery.history_lost,
     });
     output.one(&cluster, &json, || {
-        let mut shown = lines(&done.found);
-        shown.push(("new cluster", cluster.clone()));
-        shown.push(("continues from", format!("number {}", done.begun)));
-        facts(&shown)
+        let mut rows = lines(&recovery.found);
+        rows.push(("new cluster", cluster.clone()));
+        rows.push(("continues from", format!("number {}", recovery.begun)));
+        facts(&rows)
     })?;
     if output.is_text() {
-        if done.history_lost > 0 {
+        if recovery.history_lost > 0 {
             note(format!(
                 "{} records of finished work were only on the lost members.",
-                done.history_lost
+                recovery.history_lost
             ));
         }
         note(format!(
             "Member {} is now the only voter. Start it, then add new members: oast operator raft add-learner HOST:PORT",
-            done.found.member
+            recovery.found.member
         ));
     }
     Ok(ProcessExit::Ok)
 }
 
-fn lines(found: &SurvivorState) -> Vec<(&'static str, String)> {
-    let voters: Vec<String> = found.voters.iter().map(ToString::to_string).collect();
+fn lines(survivor: &SurvivorState) -> Vec<(&'static str, String)> {
+    let voters: Vec<String> = survivor.voters.iter().map(ToString::to_string).collect();
     vec![
-        ("cluster", found.cluster.clone()),
-        ("member", found.member.to_string()),
+        ("cluster", survivor.cluster.clone()),
+        ("member", survivor.member.to_string()),
         (
             "last entry",
-            format!("{} of term {}", found.last.index, found.last.term),
+            format!("{} of term {}", survivor.last.index, survivor.last.term),
         ),
-        ("known committed", found.commit.to_string()),
+        ("known committed", survivor.commit.to_string()),
         ("voters", voters.join(", ")),
     ]
 }

@@ -264,31 +264,31 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn run_restore(plan: &RestorePlan, output: OutputArgs) -> anyhow::Result<ProcessExit> {
-    let made = keeping_owner(&plan.directory, || restore(plan, &SystemClock))?;
-    let cluster = made.cluster.to_string();
+    let outcome = keeping_owner(&plan.directory, || restore(plan, &SystemClock))?;
+    let cluster = outcome.cluster.to_string();
     let json = serde_json::json!({
         "dataDir": plan.directory,
         "cluster": cluster,
         "member": plan.member,
         "members": plan.members,
-        "epoch": made.cluster.epoch,
-        "kept": made.kept.to_string(),
-        "begun": made.begun.to_string(),
+        "epoch": outcome.cluster.epoch,
+        "kept": outcome.kept.to_string(),
+        "begun": outcome.begun.to_string(),
     });
     output.one(&cluster, &json, || {
         facts(&[
             ("data directory", plan.directory.display().to_string()),
             ("cluster", cluster.clone()),
-            ("restored to", format!("number {}", made.kept)),
-            ("continues from", format!("number {}", made.begun)),
+            ("restored to", format!("number {}", outcome.kept)),
+            ("continues from", format!("number {}", outcome.begun)),
         ])
     })?;
     if output.is_text() {
-        let listed = |id: &u64| match plan.addresses.get(id) {
+        let format_member = |id: &u64| match plan.addresses.get(id) {
             Some(address) => format!("{id}={address}"),
             None => id.to_string(),
         };
-        let ids: Vec<String> = plan.members.iter().map(listed).collect();
+        let ids: Vec<String> = plan.members.iter().map(format_member).collect();
         let others = plan.members.iter().filter(|id| **id != plan.member);
         if plan.cluster.is_none() {
             for id in others {

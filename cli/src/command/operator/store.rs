@@ -88,12 +88,12 @@ pub async fn run(
 }
 
 async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
-    let asked = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let request = v1::GetStoreStatusRequest {};
         member.operator().get_store_status(request).await
     });
-    let found = asked.await?;
-    let folders = found.folders.iter().map(|folder| {
+    let response = call.await?;
+    let folders = response.folders.iter().map(|folder| {
         json!({
             "name": folder.name,
             "id": folder.id,
@@ -103,22 +103,22 @@ async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
             "account": folder.account,
         })
     });
-    let members = found.members.iter();
+    let members = response.members.iter();
     let members = members.map(|one| json!({ "member": one.member, "state": one.state }));
     let value = json!({
-        "member": found.member,
+        "member": response.member,
         "folders": folders.collect::<Vec<_>>(),
         "members": members.collect::<Vec<_>>(),
     });
-    let id = found.folders.first().map_or("", |folder| &folder.id);
+    let id = response.folders.first().map_or("", |folder| &folder.id);
     output.one(id, &value, || {
-        let folders = found.folders.iter().map(|folder| {
+        let folders = response.folders.iter().map(|folder| {
             let free = or_dash(&folder.free_bytes.map(bytes).unwrap_or_default());
             [folder.name.clone(), free, or_dash(&folder.id)]
         });
-        let members = found.members.iter();
+        let members = response.members.iter();
         let members = members.map(|one| [one.member.to_string(), one.state.clone()]);
-        let place = match found.folders.first() {
+        let place = match response.folders.first() {
             Some(one) if !one.account.is_empty() => {
                 table(["ACCOUNT", "ID"], [[one.account.clone(), or_dash(&one.id)]])
             }
@@ -126,9 +126,9 @@ async fn status(client: &FarmClient, output: OutputArgs) -> anyhow::Result<()> {
         };
         format!("{place}\n{}", table(["MEMBER", "STORE"], members))
     })?;
-    for folder in &found.folders {
+    for folder in &response.folders {
         if output.is_text() && !folder.problem.is_empty() {
-            note(format!("Member {}: {}", found.member, folder.problem));
+            note(format!("Member {}: {}", response.member, folder.problem));
         }
     }
     Ok(())
@@ -146,21 +146,22 @@ async fn collect(
         member.operator().collect_store(request).await
     });
     let (mut stream, _) = opened.await?;
-    let done = stream.message().await?;
-    let done = done.context("the member stopped before it finished: run the command again")?;
+    let summary = stream.message().await?;
+    let summary =
+        summary.context("the member stopped before it finished: run the command again")?;
     let value = json!({
-        "removedFiles": done.removed_files,
-        "removedBytes": done.removed_bytes,
-        "deferredBytes": done.deferred_bytes,
+        "removedFiles": summary.removed_files,
+        "removedBytes": summary.removed_bytes,
+        "deferredBytes": summary.deferred_bytes,
     });
-    output.one(&done.removed_bytes.to_string(), &value, || {
-        format!("Freed {}.\n", bytes(done.removed_bytes))
+    output.one(&summary.removed_bytes.to_string(), &value, || {
+        format!("Freed {}.\n", bytes(summary.removed_bytes))
     })?;
-    if output.is_text() && done.deferred_bytes > 0 {
+    if output.is_text() && summary.deferred_bytes > 0 {
         note(format!(
             "Running tasks may be using another {}. Wait for them or cancel their runs, then \
              collect again.",
-            bytes(done.deferred_bytes)
+            bytes(summary.deferred_bytes)
         ));
     }
     Ok(())
@@ -168,7 +169,7 @@ async fn collect(
 
 async fn accept(client: &FarmClient, output: OutputArgs, take_over: bool) -> anyhow::Result<()> {
     let request_id = random::request_id();
-    let asked = client.call(|member| {
+    let call = client.call(|member| {
         let request_id = request_id.clone();
         async move {
             let request = v1::AcceptStoreRequest {
@@ -178,7 +179,7 @@ async fn accept(client: &FarmClient, output: OutputArgs, take_over: bool) -> any
             member.operator().accept_store(request).await
         }
     });
-    let accepted = asked.await?;
+    let accepted = call.await?;
     let value = json!({ "id": accepted.id, "changed": accepted.changed });
     output.one(&accepted.id, &value, || match accepted.changed {
         true if take_over => format!("Took over the store {}.\n", accepted.id),

@@ -144,7 +144,7 @@ async fn create(
     request: v1::CreateTokenRequest,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let made = client
+    let response = client
         .call(|member| {
             let request = request.clone();
             async move { member.operator().create_token(request).await }
@@ -153,16 +153,17 @@ async fn create(
     let v1::CreateTokenRequest {
         name, role, team, ..
     } = request;
-    let name = if made.name.is_empty() || made.name == name {
+    let name = if response.name.is_empty() || response.name == name {
         name
     } else {
-        note(format!("The token is listed as {}.", made.name));
-        made.name
+        note(format!("The token is listed as {}.", response.name));
+        response.name
     };
     let team = Some(team).filter(|team| !team.is_empty());
-    let json = serde_json::json!({ "name": name, "role": role, "team": team, "token": made.token });
+    let json =
+        serde_json::json!({ "name": name, "role": role, "team": team, "token": response.token });
     // Every output format includes the token.
-    output.one(&made.token, &json, || format!("{}\n", made.token))?;
+    output.one(&response.token, &json, || format!("{}\n", response.token))?;
     if output.is_text() {
         note(
             "It will not be shown again. Set it as OAST_TOKEN, or save it: oast context set NAME --addr HOST:PORT",
@@ -173,13 +174,13 @@ async fn create(
 
 async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let found = client
+    let response = client
         .call(|member| async move {
             let request = v1::ListTokensRequest {};
             member.operator().list_tokens(request).await
         })
         .await?;
-    let tokens = found.tokens.into_iter().map(|mut token| {
+    let tokens = response.tokens.into_iter().map(|mut token| {
         // Older members send only the role that it was created with.
         if token.current_role.is_empty() {
             token.current_role.clone_from(&token.role);

@@ -47,10 +47,10 @@ pub async fn run(
 
 async fn list(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let found = client
+    let response = client
         .call(|member| async move { member.operator().list_users(v1::ListUsersRequest {}).await })
         .await?;
-    let users = found.users.into_iter().map(|user| UserOutput {
+    let users = response.users.into_iter().map(|user| UserOutput {
         name: user.name,
         issuer: user.issuer,
         subject: user.subject,

@@ -25,11 +25,11 @@ pub async fn run(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let request_id = random::request_id();
-    let found = client
+    let farm_version = client
         .call(|member| {
             let request_id = request_id.clone();
             async move {
-                let held = match command {
+                let hold_state = match command {
                     VersionCommand::Show => {
                         return member
                             .operator()
@@ -39,31 +39,34 @@ pub async fn run(
                     VersionCommand::Hold => true,
                     VersionCommand::Finalize => false,
                 };
-                let request = v1::HoldVersionRequest { request_id, held };
+                let request = v1::HoldVersionRequest {
+                    request_id,
+                    held: hold_state,
+                };
                 member.operator().hold_version(request).await
             }
         })
         .await?;
-    let found = json::FarmVersion::from(found);
-    output.one(&found.version.to_string(), &found, || {
-        let rows = found.members.iter().map(|member| {
+    let farm_version = json::FarmVersion::from(farm_version);
+    output.one(&farm_version.version.to_string(), &farm_version, || {
+        let rows = farm_version.members.iter().map(|member| {
             let supported = match member.supported {
                 0 => "unknown".to_owned(),
                 supported => supported.to_string(),
             };
             [member.member.to_string(), supported]
         });
-        let held = if found.held { ", held" } else { "" };
+        let hold_state = if farm_version.held { ", held" } else { "" };
         format!(
-            "{}\ncluster version {}{held}\n",
+            "{}\ncluster version {}{hold_state}\n",
             table(["MEMBER", "SUPPORTS"], rows),
-            found.version
+            farm_version.version
         )
     })?;
-    if output.is_text() && found.held && found.next > found.version {
+    if output.is_text() && farm_version.held && farm_version.next > farm_version.version {
         note(format!(
             "Every member supports {}. To make the upgrade permanent: oast operator version finalize",
-            found.next
+            farm_version.next
         ));
     }
     Ok(ProcessExit::Ok)

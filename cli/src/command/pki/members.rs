@@ -87,8 +87,8 @@ impl MembersArgs {
     pub fn farm(&self) -> Option<(&str, Vec<String>)> {
         let addresses = self.members.iter();
         let addresses = addresses.map(|member| format!("https://{}:{PEOPLE}", member.host));
-        let known = !self.farm.is_empty() && !self.members.is_empty();
-        known.then(|| (self.farm.as_str(), addresses.collect()))
+        let has_members = !self.farm.is_empty() && !self.members.is_empty();
+        has_members.then(|| (self.farm.as_str(), addresses.collect()))
     }
 
     /// Records that the farm has an administrator.
@@ -100,14 +100,14 @@ impl MembersArgs {
     /// Whether the member's configuration must stay as it is. Only before the bootstrap does another
     /// host change it.
     pub fn is_renewal(&self, name: &str, host: &str) -> bool {
-        let known = self.members.iter().find(|known| known.name == name);
-        known.is_some_and(|known| self.begun || known.host == host)
+        let member = self.members.iter().find(|member| member.name == name);
+        member.is_some_and(|member| self.begun || member.host == host)
     }
 
     /// Records the host under which later members find this one.
     pub fn set_host(mut self, dir: &Path, name: &str, host: &str) -> anyhow::Result<()> {
-        if let Some(known) = self.members.iter_mut().find(|known| known.name == name) {
-            host.clone_into(&mut known.host);
+        if let Some(member) = self.members.iter_mut().find(|member| member.name == name) {
+            host.clone_into(&mut member.host);
         }
         self.save(dir)
     }

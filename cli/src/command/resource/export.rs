@@ -92,11 +92,11 @@ fn print(resources: &[Resource]) -> anyhow::Result<()> {
 
 /// Earlier files would declare resources that no longer exist, so the directory must be empty.
 fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
-    let shown = directory.display();
-    fs::create_dir_all(directory).with_context(|| format!("cannot create {shown}"))?;
-    for entry in fs::read_dir(directory).with_context(|| format!("cannot read {shown}"))? {
+    let dir_display = directory.display();
+    fs::create_dir_all(directory).with_context(|| format!("cannot create {dir_display}"))?;
+    for entry in fs::read_dir(directory).with_context(|| format!("cannot read {dir_display}"))? {
         if !entry?.file_name().as_encoded_bytes().starts_with(b".") {
-            let error = CliError::failed(format!("the directory {shown} is not empty"));
+            let error = CliError::failed(format!("the directory {dir_display} is not empty"));
             return Err(error.hint("name a new directory").into());
         }
     }
@@ -110,12 +110,12 @@ fn write(directory: &Path, resources: &[Resource]) -> anyhow::Result<()> {
                 other.name()
             ),
         });
-        let written =
+        let write_result =
             fs::create_dir_all(&of_team).and_then(|()| fs::write(&path, file::to_yaml(resource)));
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+        write_result.with_context(|| format!("cannot write {}", path.display()))?;
     }
     note(format!(
-        "Wrote {} to {shown}.",
+        "Wrote {} to {dir_display}.",
         count(resources.len(), "resource")
     ));
     Ok(())

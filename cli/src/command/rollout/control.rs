@@ -286,8 +286,8 @@ pub async fn start_and_follow(
     let exit = follow_rollout(client, &id, output, None).await?;
     if is_rollback && exit == ProcessExit::Failed {
         // A rollback that interrupts a rollout succeeds when that one has rolled back.
-        let ended = get(client, &id).await?;
-        if ended.phase == "rolled_back" && ended.from == fleet.target {
+        let final_rollout = get(client, &id).await?;
+        if final_rollout.phase == "rolled_back" && final_rollout.from == fleet.target {
             return Ok(ProcessExit::Ok);
         }
     }

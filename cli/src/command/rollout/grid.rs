@@ -66,11 +66,11 @@ async fn refresh_track(
     id: &str,
     screen: &RefCell<WatchScreen>,
 ) -> std::io::Result<()> {
-    let asked = v1::GetRolloutOverviewRequest {
+    let request = v1::GetRolloutOverviewRequest {
         rollout: id.to_owned(),
     };
     let mut fleets = client.member().fleets();
-    let answer = fleets.get_rollout_overview(asked);
+    let answer = fleets.get_rollout_overview(request);
     let answer = timeout(&SystemClock, TRACK_TIMEOUT, answer).await;
     let answer = answer.ok().and_then(Result::ok);
     let mut screen = screen.borrow_mut();
@@ -102,7 +102,7 @@ pub async fn follow(
     let mut follower = StreamFollower::new(client);
     follower.rollout(id);
     let screen = RefCell::new(WatchScreen::default());
-    let mut asked = false;
+    let mut is_requested = false;
     let following = follower.until_end(limit, |event, follower| {
         let mut screen = screen.borrow_mut();
         match event {
@@ -110,16 +110,16 @@ pub async fn follow(
             FollowEvent::Fleet(now) => screen.fleet = Some(now),
             _ => {}
         }
-        if !std::mem::replace(&mut asked, true) {
+        if !std::mem::replace(&mut is_requested, true) {
             follower.fleet_in_background(fleet);
         }
         Ok(screen.redraw()?)
     });
-    let ended = tokio::select! {
-        ended = following => ended?,
+    let follow_end = tokio::select! {
+        follow_end = following => follow_end?,
         error = keep_track_fresh(client, id, &screen) => return Err(error.into()),
     };
-    if ended != FollowEnd::Itself {
+    if follow_end != FollowEnd::Itself {
         note(format!(
             "\nrollout {id} continues. To follow it: oast rollout watch {fleet}"
         ));
@@ -153,8 +153,12 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
         return text;
     };
     let runs = |instance: &&v1::Instance| instance.release_name() == to && instance.healthy;
-    let done = fleet.instances.iter().filter(runs).count();
-    let _ = writeln!(text, "{done} of {} instances run {to}\n", fleet.total);
+    let updated_count = fleet.instances.iter().filter(runs).count();
+    let _ = writeln!(
+        text,
+        "{updated_count} of {} instances run {to}\n",
+        fleet.total
+    );
     let touched: Vec<&str> = rollout
         .batches
         .last()
@@ -162,13 +166,13 @@ fn draw(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String
         .unwrap_or_default();
     let settled = |instance: &&v1::Instance| instance.healthy && instance.in_rotation;
     let many = fleet.instances.len() > CELLS_MAX;
-    let shown: Vec<&v1::Instance> = fleet
+    let visible_instances: Vec<&v1::Instance> = fleet
         .instances
         .iter()
         .filter(|instance| !many || !settled(instance) || touched.contains(&instance.name.as_str()))
         .take(CELLS_MAX)
         .collect();
-    for row in shown.chunks(ROW) {
+    for row in visible_instances.chunks(ROW) {
         let cells: Vec<String> = row.iter().map(|instance| cell(instance, &to)).collect();
         let _ = writeln!(text, "  {}", cells.join("  ").trim_end());
     }

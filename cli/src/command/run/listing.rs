@@ -14,9 +14,9 @@ use crate::output::{
 pub async fn list(
     connect: &ConnectArgs,
     output: OutputArgs,
-    wanted: &RunListArgs,
+    args: &RunListArgs,
 ) -> anyhow::Result<ProcessExit> {
-    let (open, limit) = (wanted.open, wanted.limit);
+    let (open, limit) = (args.open, args.limit);
     let client = connect.client()?;
     let mut runs: Vec<json::Run> = Vec::new();
     let mut token = String::new();
@@ -27,13 +27,13 @@ pub async fn list(
             page_size: left,
             page_token: token,
             open,
-            pipeline: wanted.pipeline.clone(),
-            repository: wanted.repository.clone(),
-            branch: wanted.branch.clone(),
-            commit: wanted.commit.clone(),
-            phases: wanted.phases.clone(),
-            since_ms: wanted.since.unwrap_or(0),
-            until_ms: wanted.until.unwrap_or(0),
+            pipeline: args.pipeline.clone(),
+            repository: args.repository.clone(),
+            branch: args.branch.clone(),
+            commit: args.commit.clone(),
+            phases: args.phases.clone(),
+            since_ms: args.since.unwrap_or(0),
+            until_ms: args.until.unwrap_or(0),
         };
         let page = client
             .call(|member| {
@@ -50,16 +50,11 @@ pub async fn list(
             break;
         }
     }
-    let filtered = [
-        &wanted.pipeline,
-        &wanted.repository,
-        &wanted.branch,
-        &wanted.commit,
-    ]
-    .iter()
-    .any(|text| !text.is_empty())
-        || !wanted.phases.is_empty()
-        || wanted.since.or(wanted.until).is_some();
+    let filtered = [&args.pipeline, &args.repository, &args.branch, &args.commit]
+        .iter()
+        .any(|text| !text.is_empty())
+        || !args.phases.is_empty()
+        || args.since.or(args.until).is_some();
     let empty = if filtered {
         "No runs match."
     } else if open {

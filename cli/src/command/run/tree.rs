@@ -191,30 +191,30 @@ struct IndexEntry {
 }
 
 fn entries(git: &LocalGit, submodules: &mut BTreeSet<String>) -> anyhow::Result<Vec<IndexEntry>> {
-    let listed = git.output_of(&["ls-files", "--stage", "-z"])?;
-    let mut found: Vec<IndexEntry> = Vec::new();
-    for line in split(&listed)? {
+    let listing = git.output_of(&["ls-files", "--stage", "-z"])?;
+    let mut index_entries: Vec<IndexEntry> = Vec::new();
+    for line in split(&listing)? {
         let (head, path) = line.split_once('\t').unwrap_or_default();
         let words: Vec<&str> = head.split(' ').collect();
         let [mode, blob, _] = words[..] else {
             bail!("unexpected output from git ls-files: {line:?}");
         };
         // A file with a conflict is listed more than once.
-        if found.last().is_some_and(|last| last.path == path) {
+        if index_entries.last().is_some_and(|last| last.path == path) {
             continue;
         }
         if mode == "160000" {
             submodules.insert(path.to_owned());
             continue;
         }
-        found.push(IndexEntry {
+        index_entries.push(IndexEntry {
             path: path.to_owned(),
             is_link: mode == "120000",
             is_executable: mode == "100755",
             blob: blob.to_owned(),
         });
     }
-    Ok(found)
+    Ok(index_entries)
 }
 
 /// Locates the contents of a tree's files.
@@ -237,7 +237,7 @@ impl TreeContents<'_> {
         let sizes = contents.sizes(&entries)?;
         let filters = contents.filters(&entries)?;
         let mut files = Vec::with_capacity(entries.len());
-        let mut wanted = Vec::new();
+        let mut blob_requests = Vec::new();
         for (entry, size) in entries.into_iter().zip(sizes) {
             let on_disk = root.join(&entry.path);
             let filter = filters.get(&entry.path).map(String::as_str);
@@ -247,7 +247,7 @@ impl TreeContents<'_> {
                 && !entry.is_link
                 && meta.is_some_and(|meta| meta.is_file() && meta.len() == size);
             if !is_blob {
-                wanted.push((files.len(), entry.blob, filter == Some("lfs")));
+                blob_requests.push((files.len(), entry.blob, filter == Some("lfs")));
             }
             files.push(WorkingFile {
                 path: entry.path,
@@ -261,18 +261,18 @@ impl TreeContents<'_> {
                 content: on_disk,
             });
         }
-        let pointers = contents.extract(&mut files, &wanted)?;
+        let pointers = contents.extract(&mut files, &blob_requests)?;
         Ok((files, pointers))
     }
 
     fn sizes(&self, entries: &[IndexEntry]) -> anyhow::Result<Vec<u64>> {
-        let asked: String = entries
+        let input: String = entries
             .iter()
             .map(|entry| format!("{}\n", entry.blob))
             .collect();
         let answer = self.git.output_with_input(
             &["cat-file", "--batch-check=%(objectsize)"],
-            asked.as_bytes(),
+            input.as_bytes(),
         )?;
         let answer = String::from_utf8_lossy(&answer);
         let sizes = answer.lines().zip(entries).map(|(line, entry)| {
@@ -285,12 +285,12 @@ impl TreeContents<'_> {
     /// The Git filter of each path that has one. A filter's effect shows only in the committed
     /// content.
     fn filters(&self, entries: &[IndexEntry]) -> anyhow::Result<BTreeMap<String, String>> {
-        let asked: String = entries
+        let input: String = entries
             .iter()
             .map(|entry| format!("{}\0", entry.path))
             .collect();
         let ask = ["check-attr", "--cached", "--stdin", "-z", "filter", "ident"];
-        let answer = self.git.output_with_input(&ask, asked.as_bytes())?;
+        let answer = self.git.output_with_input(&ask, input.as_bytes())?;
         let fields: Vec<_> = answer
             .split(|byte| *byte == 0)
             .map(String::from_utf8_lossy)
@@ -316,18 +316,18 @@ impl TreeContents<'_> {
     fn extract(
         &self,
         files: &mut [WorkingFile],
-        wanted: &[(usize, String, bool)],
+        blob_requests: &[(usize, String, bool)],
     ) -> anyhow::Result<Vec<String>> {
-        if wanted.is_empty() {
+        if blob_requests.is_empty() {
             return Ok(Vec::new());
         }
-        let asked: String = wanted
+        let input: String = blob_requests
             .iter()
             .map(|(_, blob, _)| format!("{blob}\n"))
             .collect();
         let mut reading = self
             .git
-            .command(&["cat-file", "--batch"], asked.as_bytes())?;
+            .command(&["cat-file", "--batch"], input.as_bytes())?;
         let mut reading = reading
             .stdout(Stdio::piped())
             .spawn()
@@ -335,7 +335,7 @@ impl TreeContents<'_> {
         let output = reading.stdout.take().context("git has no output")?;
         let mut output = BufReader::with_capacity(1 << 18, output);
         let mut pointers = Vec::new();
-        for (place, blob, is_lfs) in wanted {
+        for (place, blob, is_lfs) in blob_requests {
             let file = &mut files[*place];
             let mut header = String::new();
             output
@@ -361,9 +361,9 @@ impl TreeContents<'_> {
                 (file.link, file.size) = (Some(target), 0);
             } else {
                 let path = self.blobs.join(place.to_string());
-                let mut written = fs::File::create(&path)
+                let mut output_file = fs::File::create(&path)
                     .with_context(|| format!("cannot write {}", path.display()))?;
-                io::copy(&mut content, &mut written)
+                io::copy(&mut content, &mut output_file)
                     .with_context(|| format!("cannot write {}", path.display()))?;
                 let pointer = match is_lfs {
                     true => LfsPointer::parse(&fs::read(&path)?),
@@ -395,8 +395,8 @@ impl TreeContents<'_> {
     fn large_file(&self, file: &WorkingFile, pointer: &LfsPointer) -> Option<PathBuf> {
         let oid = &pointer.oid;
         let git = self.git.line(&["rev-parse", "--git-common-dir"]).ok()?;
-        let kept = format!("lfs/objects/{}/{}/{oid}", &oid[..2], &oid[2..4]);
-        let places = [file.content.clone(), self.root.join(git).join(kept)];
+        let lfs_path = format!("lfs/objects/{}/{}/{oid}", &oid[..2], &oid[2..4]);
+        let places = [file.content.clone(), self.root.join(git).join(lfs_path)];
         places.into_iter().find(|path| {
             let len = fs::metadata(path).map(|meta| meta.len());
             len.is_ok_and(|len| len == pointer.size)
@@ -436,8 +436,8 @@ impl LocalGit {
 
     /// Runs Git and returns its output or its error message.
     fn try_run(&self, args: &[&str], input: &[u8]) -> anyhow::Result<Result<Vec<u8>, String>> {
-        let done = match self.command(args, input)?.output() {
-            Ok(done) => done,
+        let output = match self.command(args, input)?.output() {
+            Ok(output) => output,
             Err(err) if err.kind() == io::ErrorKind::NotFound => {
                 return Err(CliError::failed("Git is not installed")
                     .hint("sudo apt install git")
@@ -445,10 +445,10 @@ impl LocalGit {
             }
             Err(err) => return Err(err).context("cannot run git"),
         };
-        Ok(if done.status.success() {
-            Ok(done.stdout)
+        Ok(if output.status.success() {
+            Ok(output.stdout)
         } else {
-            Err(String::from_utf8_lossy(&done.stderr).trim().to_owned())
+            Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
         })
     }
 
@@ -463,8 +463,8 @@ impl LocalGit {
 
     /// Runs Git and returns one line of output, such as a path.
     fn line(&self, args: &[&str]) -> anyhow::Result<String> {
-        let said = String::from_utf8(self.output_of(args)?).context("a path is not valid UTF-8")?;
-        Ok(said.strip_suffix('\n').unwrap_or(&said).to_owned())
+        let text = String::from_utf8(self.output_of(args)?).context("a path is not valid UTF-8")?;
+        Ok(text.strip_suffix('\n').unwrap_or(&text).to_owned())
     }
 
     /// Switches to a copy of the index and adds the changes to it as `git add` would, leaving the
@@ -489,14 +489,14 @@ impl LocalGit {
         fs::write(own.join("info/alternates"), alternates).context("cannot link to the objects")?;
         self.env = vec![("GIT_INDEX_FILE", copy), ("GIT_OBJECT_DIRECTORY", own)];
 
-        let (mut here, mut gone) = (String::new(), String::new());
+        let (mut here, mut deleted_paths) = (String::new(), String::new());
         for change in changes {
             let (state, path) = change.split_at_checked(3).unwrap_or_default();
             match fs::symlink_metadata(top.join(path)) {
                 // The directory of a submodule or a nested repository.
                 Ok(meta) if meta.is_dir() && !state.contains('D') => {}
                 Ok(meta) if !meta.is_dir() => here.extend([path, "\0"]),
-                _ => gone.extend([path, "\0"]),
+                _ => deleted_paths.extend([path, "\0"]),
             }
         }
         let at_top = LocalGit {
@@ -504,7 +504,7 @@ impl LocalGit {
             env: self.env.clone(),
         };
         let remove = ["update-index", "--force-remove", "-z", "--stdin"];
-        at_top.output_with_input(&remove, gone.as_bytes())?;
+        at_top.output_with_input(&remove, deleted_paths.as_bytes())?;
         let config = "core.safecrlf=false";
         let add = [
             "-c",
@@ -520,8 +520,8 @@ impl LocalGit {
     }
 }
 
-fn split(listed: &[u8]) -> anyhow::Result<Vec<&str>> {
-    let names = listed
+fn split(listing: &[u8]) -> anyhow::Result<Vec<&str>> {
+    let names = listing
         .split(|byte| *byte == 0)
         .filter(|name| !name.is_empty());
     names

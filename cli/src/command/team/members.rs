@@ -100,17 +100,17 @@ pub(super) async fn run(
             dry_run,
             yes,
         } => {
-            let found = send(&client, revocation(name, user), true).await?;
-            if found.tokens.is_empty() {
+            let response = send(&client, revocation(name, user), true).await?;
+            if response.tokens.is_empty() {
                 note(plain(&format!(
                     "Team {name} has no token that {user} holds or created."
                 )));
-                found
+                response
             } else {
-                show_tokens(name, user, &found.tokens);
+                show_tokens(name, user, &response.tokens);
                 if *dry_run {
-                    found
-                } else if confirm(&revoke_question(&found.tokens), *yes)? {
+                    response
+                } else if confirm(&revoke_question(&response.tokens), *yes)? {
                     revoke(&client, name, user).await?
                 } else {
                     return Ok(DECLINED);
@@ -127,12 +127,12 @@ pub(super) async fn run(
 }
 
 async fn members_of(client: &FarmClient, team: &str) -> Result<Vec<v1::TeamMember>, tonic::Status> {
-    let listed = client.call(|member| {
+    let call = client.call(|member| {
         let team = team.to_owned();
         let request = v1::ListTeamMembersRequest { team };
         async move { member.resources().list_team_members(request).await }
     });
-    Ok(listed.await?.members)
+    Ok(call.await?.members)
 }
 
 async fn list(client: &FarmClient, team: &str, output: OutputArgs) -> anyhow::Result<ProcessExit> {
@@ -201,12 +201,12 @@ async fn remove(
     };
     let (team, user) = (&member.name, request.user.clone());
     // Everything is read first, because callers may remove themselves.
-    let found = send(client, request.clone(), true).await?;
+    let response = send(client, request.clone(), true).await?;
     let members = members_of(client, team).await?;
-    if !found.tokens.is_empty() {
-        show_tokens(team, &user, &found.tokens);
+    if !response.tokens.is_empty() {
+        show_tokens(team, &user, &response.tokens);
         request.revoke_tokens =
-            revoke_tokens || ask(&revoke_question(&found.tokens))? == Some(true);
+            revoke_tokens || ask(&revoke_question(&response.tokens))? == Some(true);
     }
     let revokes = request.revoke_tokens;
     let answer = send(client, request, false).await?;

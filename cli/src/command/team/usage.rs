@@ -39,14 +39,14 @@ pub async fn run(
         month: args.month.map(|it| it.to_string()).unwrap_or_default(),
         months: args.months,
     };
-    let found = connect
+    let response = connect
         .client()?
         .call(|member| {
             let request = request.clone();
             async move { member.resources().list_usage(request).await }
         })
         .await?;
-    let rows: Vec<json::MonthlyUsage> = found.usage.into_iter().map(Into::into).collect();
+    let rows: Vec<json::MonthlyUsage> = response.usage.into_iter().map(Into::into).collect();
     if args.csv {
         let mut out = anstream::stdout().lock();
         out.write_all(csv(&rows).as_bytes())?;
@@ -56,7 +56,7 @@ pub async fn run(
     let empty = "No usage is recorded for that period.";
     output.list(&rows, |row| &row.team, empty, usage_table)?;
     if output.is_text() {
-        found.quotas.iter().map(quota_line).for_each(note);
+        response.quotas.iter().map(quota_line).for_each(note);
     }
     Ok(ProcessExit::Ok)
 }

@@ -23,9 +23,11 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
     let module = files.text("go.mod");
     let lines = module.lines().filter_map(|line| line.split("//").next());
     let module = lines.collect::<Vec<&str>>().join("\n");
-    let wanted = module.lines().find_map(|line| line.strip_prefix("go "));
-    let wanted = requirement::numbers(wanted.unwrap_or_default());
-    let minor = wanted.get(1).filter(|minor| **minor > release.pick(19, 24));
+    let required_version = module.lines().find_map(|line| line.strip_prefix("go "));
+    let required_version = requirement::numbers(required_version.unwrap_or_default());
+    let minor = required_version
+        .get(1)
+        .filter(|minor| **minor > release.pick(19, 24));
     let needs_c = module.contains("github.com/mattn/go-sqlite3")
         || (sources.iter()).any(|path| files.text(path).contains("\nimport \"C\""));
 

@@ -142,25 +142,27 @@ impl NodeProject<'_> {
             &[".nvmrc", ".node-version"],
             &["nodejs", "node"],
         );
-        let mut wanted = Vec::from_iter(pinned.as_deref().map(|text| {
+        let mut requirements = Vec::from_iter(pinned.as_deref().map(|text| {
             let mut names = LTS_NAMES.into_iter();
-            let named = names.find(|(name, _)| name.eq_ignore_ascii_case(text));
-            named.map_or(text, |(_, major)| major)
+            let lts_release = names.find(|(name, _)| name.eq_ignore_ascii_case(text));
+            lts_release.map_or(text, |(_, major)| major)
         }));
-        wanted.extend(self.manifest["engines"]["node"].as_str());
-        let own = wanted.len();
+        requirements.extend(self.manifest["engines"]["node"].as_str());
+        let own = requirements.len();
         let built_with = self.dependencies("devDependencies");
         let built_with = built_with.filter(|_| self.script("build").is_some());
         let direct = self.dependencies("dependencies").chain(built_with);
-        wanted.extend(direct.filter_map(|(name, _)| {
+        requirements.extend(direct.filter_map(|(name, _)| {
             self.lock["packages"][format!("node_modules/{name}")]["engines"]["node"].as_str()
         }));
         let debian = release.pick(18, 20);
-        let choose = |wanted: &[&str]| {
+        let choose = |requirements: &[&str]| {
             let mut majors = [debian].into_iter().chain(REGISTRY_VERSIONS);
-            majors.find(|major| (wanted.iter()).all(|text| requirement::allows(text, &[*major])))
+            majors.find(|major| {
+                (requirements.iter()).all(|text| requirement::allows(text, &[*major]))
+            })
         };
-        let major = choose(&wanted).or_else(|| choose(&wanted[..own]));
+        let major = choose(&requirements).or_else(|| choose(&requirements[..own]));
         major.filter(|major| *major != debian)
     }
 
@@ -201,8 +203,8 @@ impl NodeProject<'_> {
         let endings = [".js", ".mjs", ".cjs", ".ts"];
         let mut sources = self.files.sources(&endings);
         sources.retain(|path| self.files.text(path).contains(".listen("));
-        let named = start.split(' ').filter(|word| self.files.has(word));
-        let paths: Vec<String> = named.map(str::to_owned).chain(sources).collect();
+        let script_files = start.split(' ').filter(|word| self.files.has(word));
+        let paths: Vec<String> = script_files.map(str::to_owned).chain(sources).collect();
         port::in_text(&start.replace(" -p ", " --port "))
             .or_else(|| port::in_files(self.files, &paths))
             .unwrap_or(3000)

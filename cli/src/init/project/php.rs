@@ -49,11 +49,11 @@ pub(super) fn recipe(files: &RepositoryFiles, release: DebianRelease) -> Result<
         port: Some(80),
         ..AppRecipe::default()
     };
-    let wanted = manifest["require"]["php"].as_str().unwrap_or_default();
-    if !requirement::allows(wanted, &[8, minor]) {
+    let required_version = manifest["require"]["php"].as_str().unwrap_or_default();
+    if !requirement::allows(required_version, &[8, minor]) {
         recipe.notes.push(format!(
             "composer.json requires PHP {}, and {} has 8.{minor}; choose another `--base`, or add a Dockerfile",
-            wanted.escape_debug(),
+            required_version.escape_debug(),
             release.name()
         ));
     }

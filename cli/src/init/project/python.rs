@@ -145,27 +145,30 @@ fn other_version(
         value(&pipfile, &["requires", "python_version"]),
     ];
     let pinned = pin::pinned(files, &[".python-version", "runtime.txt"], &["python"]);
-    let mut wanted: Vec<&str> = keys.into_iter().filter_map(|key| key?.as_str()).collect();
+    let mut version_requirements: Vec<&str> =
+        keys.into_iter().filter_map(|key| key?.as_str()).collect();
     // A name may come first, as in `python-3.12.1` or `cpython@3.12`.
     let is_name = |c: char| c.is_ascii_alphabetic() || c == '-' || c == '@';
-    wanted.extend(
+    version_requirements.extend(
         pinned
             .as_deref()
             .map(|text| text.trim_start_matches(is_name)),
     );
     let requirements = files.text("requirements.txt").to_lowercase();
     let has_django_6 = pin::uncommented(&requirements).any(is_django_6);
-    wanted.extend(has_django_6.then_some(">=3.12"));
-    let fits = |minor: &u32| (wanted.iter()).all(|text| requirement::allows(text, &[3, *minor]));
+    version_requirements.extend(has_django_6.then_some(">=3.12"));
+    let fits = |minor: &u32| {
+        (version_requirements.iter()).all(|text| requirement::allows(text, &[3, *minor]))
+    };
     if fits(&release.pick(11, 13)) {
         return Ok(None);
     }
     let minor = REGISTRY_VERSIONS.into_iter().find(fits);
     minor.map(Some).ok_or_else(|| {
-        let wanted = wanted.join(" and ");
+        let version_requirements = version_requirements.join(" and ");
         format!(
             "no known Python satisfies {}, so the pipeline uses Debian's",
-            wanted.escape_debug()
+            version_requirements.escape_debug()
         )
     })
 }
@@ -230,8 +233,8 @@ fn start(files: &RepositoryFiles, procfile: &ProcfileEntries) -> Option<PythonSt
     let script = files.first(&["app.py", "main.py", "server.py"]);
     let port_of = |path: &str| port::in_text(&files.text(path));
     if let Some(web) = procfile.web() {
-        let named = web.split(' ').find(|word| word.ends_with(".py"));
-        let port = port::in_text(web).or_else(|| named.and_then(port_of));
+        let script_file = web.split(' ').find(|word| word.ends_with(".py"));
+        let port = port::in_text(web).or_else(|| script_file.and_then(port_of));
         return Some(PythonStart {
             command: with_path(BIN, web),
             port: port.unwrap_or(8000),

@@ -66,10 +66,10 @@ impl ApiService {
     pub(super) async fn evidence(
         &self,
         caller: &ApiCaller,
-        asked: &v1::ListEvidenceRequest,
+        request: &v1::ListEvidenceRequest,
     ) -> Result<Vec<v1::InstanceEvidence>, Status> {
         let view = self.read_ledger(caller).await?.view;
-        let (fleet, team, rollout) = match (asked.fleet.as_str(), asked.rollout.as_str()) {
+        let (fleet, team, rollout) = match (request.fleet.as_str(), request.rollout.as_str()) {
             (name, "") => {
                 let spec = &find_fleet(&view, &parse("fleet", name)?, caller)?.spec;
                 (spec.name.clone(), spec.team.clone(), None)
@@ -91,7 +91,7 @@ impl ApiService {
             fleet,
             former: view.former_names_of(&team),
             team,
-            instance: asked.instance.clone(),
+            instance: request.instance.clone(),
             rollout,
         };
         let (store, caller) = (self.artifacts.clone(), caller.clone());
@@ -101,36 +101,41 @@ impl ApiService {
                 |token| caller.can_view_record(&view, &query.team, Seq::from_u64(token));
             query.read(&store, is_visible)
         };
-        let found = self.on_store("read-evidence", reading).await?;
-        found.map_err(|err| status::internal(&err))
+        let evidence_items = self.on_store("read-evidence", reading).await?;
+        evidence_items.map_err(|err| status::internal(&err))
     }
 
     /// Evidence for a page, which is shown without it if it cannot be read.
     pub(crate) async fn evidence_for_page(
         &self,
         caller: &ApiCaller,
-        asked: v1::ListEvidenceRequest,
+        request: v1::ListEvidenceRequest,
     ) -> Arc<[v1::InstanceEvidence]> {
         let clock = self.farm.clock();
-        let known = {
+        let cached_evidence = {
             let recent = self.recent_evidence.fresh(clock.monotonic());
             let mut recent = recent.iter();
-            let same = recent.find(|one| one.principal == caller.principal && one.asked == asked);
+            let same = recent.find(|one| one.principal == caller.principal && one.asked == request);
             same.map(|one| Arc::clone(&one.found))
         };
-        if let Some(known) = known {
-            return known;
+        if let Some(cached_evidence) = cached_evidence {
+            return cached_evidence;
         }
-        let found = timeout(&**clock, PAGE_PATIENCE, self.evidence(caller, &asked)).await;
-        let found: Arc<[_]> = found.ok().and_then(Result::ok).unwrap_or_default().into();
+        let evidence_items =
+            timeout(&**clock, PAGE_PATIENCE, self.evidence(caller, &request)).await;
+        let evidence_items: Arc<[_]> = evidence_items
+            .ok()
+            .and_then(Result::ok)
+            .unwrap_or_default()
+            .into();
         let now = clock.monotonic();
         self.recent_evidence.fresh(now).push(RecentResponse {
             principal: caller.principal.clone(),
-            asked,
+            asked: request,
             until: now + FRESH_FOR,
-            found: Arc::clone(&found),
+            found: Arc::clone(&evidence_items),
         });
-        found
+        evidence_items
     }
 }
 
@@ -153,7 +158,7 @@ impl EvidenceQuery {
             }
             None => tokens.reverse(),
         }
-        let mut found: Vec<v1::InstanceEvidence> = Vec::new();
+        let mut evidence_items: Vec<v1::InstanceEvidence> = Vec::new();
         for token in tokens.into_iter().take(EVIDENCE_BATCHES) {
             let mut documents = store.read_evidence(&folder, token)?;
             if self.rollout.is_none() {
@@ -161,17 +166,20 @@ impl EvidenceQuery {
             }
             for bytes in documents {
                 let one = v1::InstanceEvidence::decode(bytes.as_slice()).ok();
-                let one = one.filter(|one| self.wants(token, one, &found));
-                if let Some(place) = one.as_ref().and_then(|one| self.repeated(one, &found)) {
-                    found.remove(place);
+                let one = one.filter(|one| self.wants(token, one, &evidence_items));
+                if let Some(place) = one
+                    .as_ref()
+                    .and_then(|one| self.repeated(one, &evidence_items))
+                {
+                    evidence_items.remove(place);
                 }
-                found.extend(one);
-                if found.len() == DOCUMENTS_MAX {
-                    return Ok(found);
+                evidence_items.extend(one);
+                if evidence_items.len() == DOCUMENTS_MAX {
+                    return Ok(evidence_items);
                 }
             }
         }
-        Ok(found)
+        Ok(evidence_items)
     }
 
     /// The place of a newer document that only reports the replacement of this failed instance. A

@@ -39,26 +39,26 @@ impl ApiService {
         mut input: Streaming<v1::ExecInput>,
     ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
         let first = first_message(&**self.farm.clock(), &mut input).await?;
-        let Some(Input::Open(mut asked)) = first.and_then(|first| first.input) else {
+        let Some(Input::Open(mut request)) = first.and_then(|first| first.input) else {
             return Err(status::invalid("input", "a command must begin with `open`"));
         };
         if let Some(leader) = self.leader_connection(caller)? {
             let first = v1::ExecInput {
-                input: Some(Input::Open(asked)),
+                input: Some(Input::Open(request)),
             };
             let all = forwarded_request(stream::iter([first]).chain(messages(input)), caller)?;
             let output = DiagnosisClient::new(leader).exec_command(all).await?;
             return Ok(Box::pin(output.into_inner()));
         }
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &request.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
         caller.may(AccessVerb::Exec, Some(&fleet.spec.team))?;
-        let line = command_line(&asked)?;
-        let seen = self.diagnosable(&view, fleet)?;
-        let instance = match asked.instance.as_str() {
-            "" => any_instance(&seen)?,
-            name => named_instance(&view, &seen, name)?,
+        let line = command_line(&request)?;
+        let observation = self.diagnosable(&view, fleet)?;
+        let instance = match request.instance.as_str() {
+            "" => any_instance(&observation)?,
+            name => named_instance(&view, &observation, name)?,
         };
         let started = v1::ExecStarted {
             instance: instance.name.to_string(),
@@ -66,7 +66,7 @@ impl ApiService {
         };
         let (name, team) = (fleet.spec.name.clone(), fleet.spec.team.clone());
         drop(view);
-        let what = match asked.root {
+        let what = match request.root {
             true => "used exec as root in",
             false => "used exec in",
         };
@@ -78,13 +78,13 @@ impl ApiService {
             .await?;
         let by = &caller.principal.name;
         info!(fleet = %name, instance = started.instance, by, "Running a command in an instance.");
-        asked.fleet = name.to_string();
-        asked.instance.clone_from(&started.instance);
+        request.fleet = name.to_string();
+        request.instance.clone_from(&started.instance);
         let needed = FleetPermission {
             fleet: name.clone(),
             verb: AccessVerb::Exec,
         };
-        let end = self.live_state.diagnose(name, Order::Exec(asked)).await?;
+        let end = self.live_state.diagnose(name, Order::Exec(request)).await?;
         let input = messages(input)
             .filter_map(|message| std::future::ready(message.input.and_then(for_worker)))
             // Only `stdin_end` ends the input, so a broken upload never looks complete.
@@ -126,34 +126,34 @@ fn for_user(
 }
 
 /// The first instance whose daemon responds, preferably a healthy one.
-fn any_instance(seen: &ObservedFleet) -> Result<&InstanceView, Status> {
+fn any_instance(observation: &ObservedFleet) -> Result<&InstanceView, Status> {
     let responds = |one: &&InstanceView| {
         let report = one.guest.as_ref();
         report.is_some_and(|report| report.unreachable.is_none())
     };
-    let able = seen.instances.iter().filter(responds);
+    let able = observation.instances.iter().filter(responds);
     able.min_by_key(|one| !one.healthy).ok_or_else(|| {
         unreachable("no instance's guest daemon is responding: `oast fleet top FLEET` shows why")
     })
 }
 
 /// The command on one line, quoted so that its arguments stay apart.
-fn command_line(asked: &v1::ExecRequest) -> Result<String, Status> {
-    if asked.command.first().is_none_or(String::is_empty) {
+fn command_line(request: &v1::ExecRequest) -> Result<String, Status> {
+    if request.command.first().is_none_or(String::is_empty) {
         return Err(status::invalid("command", "name the program to run"));
     }
-    if asked.command.iter().any(|word| word.contains('\0')) {
+    if request.command.iter().any(|word| word.contains('\0')) {
         return Err(status::invalid("command", "it contains a NUL character"));
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-+=.,:/@".contains(c);
-    if asked.terminal.len() > TERMINAL_BYTES || !asked.terminal.chars().all(is_plain) {
+    if request.terminal.len() > TERMINAL_BYTES || !request.terminal.chars().all(is_plain) {
         return Err(status::invalid("terminal", "it is not a terminal type"));
     }
     let quote = |word: &String| match !word.is_empty() && word.chars().all(is_plain) {
         true => word.clone(),
         false => format!("{word:?}"),
     };
-    let line = asked
+    let line = request
         .command
         .iter()
         .map(quote)

@@ -34,33 +34,33 @@ impl ApiService {
     pub(super) async fn fleet_logs(
         &self,
         caller: &ApiCaller,
-        mut asked: v1::TailFleetLogsRequest,
+        mut params: v1::TailFleetLogsRequest,
     ) -> Result<ResponseStream<v1::FleetLogLines>, Status> {
         if let Some(leader) = self.leader_connection(caller)? {
-            let request = forwarded_request(asked, caller)?;
+            let request = forwarded_request(params, caller)?;
             let lines = DiagnosisClient::new(leader)
                 .tail_fleet_logs(request)
                 .await?;
             return Ok(Box::pin(lines.into_inner()));
         }
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
-        check_limits(&asked)?;
-        let seen = self.diagnosable(&view, fleet)?;
-        for instance in &asked.instances {
-            named_instance(&view, &seen, instance)?;
+        check_limits(&params)?;
+        let observation = self.diagnosable(&view, fleet)?;
+        for instance in &params.instances {
+            named_instance(&view, &observation, instance)?;
         }
-        check_units(&asked.units, &service_names(&view, fleet, &seen))?;
+        check_units(&params.units, &service_names(&view, fleet, &observation))?;
         let name = fleet.spec.name.clone();
         drop(view);
-        asked.fleet = name.to_string();
-        asked.tail.get_or_insert(TAIL_MAX);
+        params.fleet = name.to_string();
+        params.tail.get_or_insert(TAIL_MAX);
         let needed = FleetPermission {
             fleet: name.clone(),
             verb: AccessVerb::View,
         };
-        let end = self.live_state.diagnose(name, Order::Logs(asked)).await?;
+        let end = self.live_state.diagnose(name, Order::Logs(params)).await?;
         Ok(
             self.fleet_stream_to(caller, needed, "fleet-logs", move |sender| {
                 relay(end, futures_util::stream::pending(), sender, convert)
@@ -81,30 +81,30 @@ fn convert(message: FromWorker) -> Result<Option<v1::FleetLogLines>, Status> {
     }
 }
 
-fn check_limits(asked: &v1::TailFleetLogsRequest) -> Result<(), Status> {
-    for (field, names) in [("instances", &asked.instances), ("units", &asked.units)] {
+fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
+    for (field, names) in [("instances", &request.instances), ("units", &request.units)] {
         if names.len() > NAMES_MAX {
             let message = format!("name at most {NAMES_MAX} {field}");
             return Err(status::invalid(field, message));
         }
     }
-    if asked.tail.is_some_and(|tail| tail > TAIL_MAX) {
+    if request.tail.is_some_and(|tail| tail > TAIL_MAX) {
         let message = format!("at most {TAIL_MAX} past lines can be read; select them by time");
         return Err(status::invalid("tail", message));
     }
-    if asked.until_us > 0 && asked.follow {
+    if request.until_us > 0 && request.follow {
         return Err(status::invalid(
             "until_us",
             "an end time cannot be combined with following the log",
         ));
     }
-    if asked.until_us > 0 && asked.until_us < asked.since_us {
+    if request.until_us > 0 && request.until_us < request.since_us {
         return Err(status::invalid("until_us", "the end is before the start"));
     }
-    if !asked.release.is_empty() && asked.release.parse::<ReleaseRef>().is_err() {
+    if !request.release.is_empty() && request.release.parse::<ReleaseRef>().is_err() {
         let message = format!(
             "`{}` is not a release; write web:3, or web:3+2 for one revision of its settings",
-            asked.release
+            request.release
         );
         return Err(status::invalid("release", message));
     }
@@ -115,9 +115,12 @@ fn check_limits(asked: &v1::TailFleetLogsRequest) -> Result<(), Status> {
 fn service_names<'v>(
     view: &'v Ledger,
     fleet: &FleetRecord,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
 ) -> BTreeSet<&'v str> {
-    let running = seen.instances.iter().filter_map(|one| one.version.as_ref());
+    let running = observation
+        .instances
+        .iter()
+        .filter_map(|one| one.version.as_ref());
     let versions = running.chain(fleet.target.as_ref().map(|target| &target.version));
     let apps = versions.filter_map(|version| view.app_of(version));
     let names = apps.flat_map(|app| app.services.keys());
@@ -135,10 +138,10 @@ fn check_units(units: &[String], services: &BTreeSet<&str>) -> Result<(), Status
     let Some(unknown) = units.iter().find(is_unknown) else {
         return Ok(());
     };
-    let known: Vec<&str> = services.iter().copied().collect();
+    let service_names: Vec<&str> = services.iter().copied().collect();
     let message = format!(
         "`{unknown}` is not one of the services ({}); name another unit in full, such as ssh.service",
-        known.join(", ")
+        service_names.join(", ")
     );
     Err(status::invalid("units", message))
 }

@@ -19,24 +19,24 @@ impl ApiService {
     pub(super) async fn fleet_usage(
         &self,
         caller: &ApiCaller,
-        asked: v1::GetFleetUsageRequest,
+        params: v1::GetFleetUsageRequest,
     ) -> Result<v1::FleetUsage, Status> {
         if let Some(leader) = self.leader_channel(caller)? {
-            let request = self.forwarded_request(asked, caller)?;
+            let request = self.forwarded_request(params, caller)?;
             let usage = DiagnosisClient::new(leader)
                 .get_fleet_usage(request)
                 .await?;
             return Ok(usage.into_inner());
         }
-        let name: FleetName = parse("fleet", &asked.fleet)?;
+        let name: FleetName = parse("fleet", &params.fleet)?;
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
-        let seen = self.diagnosable(&view, fleet)?;
+        let observation = self.diagnosable(&view, fleet)?;
         let has_daemon = |one: &&InstanceView| {
             let version = one.version.as_ref();
             version.is_some_and(|version| view.has_daemon(version))
         };
-        let instances = seen.instances.iter().filter(has_daemon);
+        let instances = observation.instances.iter().filter(has_daemon);
         let mut instances: Vec<v1::InstanceUsage> = instances.map(of_instance).collect();
         // So that a-2 precedes a-10.
         instances.sort_by_cached_key(|one| {

@@ -274,12 +274,12 @@ fn package_rows(packages: Vec<ListedPackage>) -> Vec<(String, String, String)> {
 /// Cuts a list of files to the size of a response, and returns its full length too.
 fn shorten_diff(mut diff: LayerDiff) -> (LayerDiff, usize) {
     let (count, mut bytes) = (diff.files.len(), 0);
-    let listed = diff.files.iter().take(LISTED_MAX).take_while(|file| {
+    let listed_files = diff.files.iter().take(LISTED_MAX).take_while(|file| {
         bytes += file.path.len() + file.what.iter().map(String::len).sum::<usize>();
         bytes <= LISTED_BYTES_MAX
     });
-    let listed = listed.count();
-    diff.files.truncate(listed);
+    let listed_files = listed_files.count();
+    diff.files.truncate(listed_files);
     (diff, count)
 }
 

@@ -245,15 +245,15 @@ impl ApiService {
     /// Leaves out the layers that cannot be read, so that durations are shown without the store.
     async fn read_key_parts(&self, addresses: BTreeSet<Digest>) -> KeyParts {
         let cache = &self.insights.key_parts;
-        let (mut found, mut missing) = (KeyParts::new(), Vec::new());
+        let (mut parts_by_address, mut missing) = (KeyParts::new(), Vec::new());
         for address in addresses {
             match cache.get(&address) {
-                Some(parts) => drop(found.insert(address, parts)),
+                Some(parts) => drop(parts_by_address.insert(address, parts)),
                 None => missing.push(address),
             }
         }
         if missing.is_empty() {
-            return found;
+            return parts_by_address;
         }
         let store = self.artifacts.clone();
         let reading = self.on_store("read-key-parts", move || {
@@ -264,10 +264,10 @@ impl ApiService {
         for (address, parts) in reading.await.unwrap_or_default() {
             if !parts.is_empty() {
                 cache.insert(address, parts.clone());
-                found.insert(address, parts);
+                parts_by_address.insert(address, parts);
             }
         }
-        found
+        parts_by_address
     }
 }
 

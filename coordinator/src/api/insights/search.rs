@@ -42,12 +42,14 @@ impl ApiService {
         let mut versions: Vec<&ImageVersion> = Vec::new();
         if query.parse::<RunId>().is_ok() {
             let run = query.to_owned();
-            let found = self.get_run(request_as(caller, v1::GetRunRequest { run }));
-            results.hits.extend(if_found(found.await)?.map(run_hit));
+            let response = self.get_run(request_as(caller, v1::GetRunRequest { run }));
+            results.hits.extend(if_found(response.await)?.map(run_hit));
         } else if query.parse::<RolloutId>().is_ok() {
             let rollout = query.to_owned();
-            let found = self.get_rollout(request_as(caller, v1::GetRolloutRequest { rollout }));
-            results.hits.extend(if_found(found.await)?.map(rollout_hit));
+            let response = self.get_rollout(request_as(caller, v1::GetRolloutRequest { rollout }));
+            results
+                .hits
+                .extend(if_found(response.await)?.map(rollout_hit));
         } else if query.contains([':', '@']) {
             // Packages are written with the same characters.
             match sharing::find_readable(&view, query, caller) {
@@ -93,25 +95,28 @@ impl ApiService {
             package: query.to_owned(),
             ..v1::FindInstancesRequest::default()
         };
-        let found = match self.find_instances(request_as(caller, request)).await {
-            Ok(found) => found.into_inner(),
+        let response = match self.find_instances(request_as(caller, request)).await {
+            Ok(response) => response.into_inner(),
             Err(status) => {
                 let warning = format!("packages were not searched: {}", status.message());
                 results.warnings.push(warning);
                 return;
             }
         };
-        if found.truncated {
-            let warning = format!("only the first {} packages are shown", found.packages.len());
+        if response.truncated {
+            let warning = format!(
+                "only the first {} packages are shown",
+                response.packages.len()
+            );
             results.warnings.push(warning);
         }
-        if !found.unlisted.is_empty() {
-            let count = found.unlisted.len();
+        if !response.unlisted.is_empty() {
+            let count = response.unlisted.len();
             results.warnings.push(format!(
                 "the package lists of {count} of the deployed versions are missing or cover only system packages"
             ));
         }
-        results.packages = found.packages;
+        results.packages = response.packages;
     }
 }
 
@@ -267,17 +272,19 @@ enum DeploymentState {
 impl DeploymentState {
     /// `None` if the fleet has nothing to do with the version's image.
     fn of(view: &Ledger, fleet: &FleetRecord, version: &ImageVersion) -> Option<DeploymentState> {
-        let wanted = &version.version;
+        let target_version = &version.version;
         let rollout = fleet.active.and_then(|id| view.rollouts().get(&id));
-        if fleet.good.as_ref() == Some(wanted) {
+        if fleet.good.as_ref() == Some(target_version) {
             return Some(DeploymentState::Deployed);
         }
-        if rollout.is_some_and(|one| one.to == *wanted && one.phase != RolloutPhase::RollingBack) {
+        if rollout
+            .is_some_and(|one| one.to == *target_version && one.phase != RolloutPhase::RollingBack)
+        {
             return Some(DeploymentState::Deploying);
         }
         let target = fleet.target.as_ref().map(|target| &target.version);
         let current = fleet.good.as_ref().or(target)?;
-        if current.image != wanted.image {
+        if current.image != target_version.image {
             return None;
         }
         let stable = fleet
@@ -285,7 +292,7 @@ impl DeploymentState {
             .as_ref()
             .and_then(|good| view.versions().get(good));
         let is_later = stable.is_some_and(|stable| {
-            stable.version.number > wanted.number && has_same_branch(stable, version)
+            stable.version.number > target_version.number && has_same_branch(stable, version)
         });
         Some(match is_later {
             true => DeploymentState::Superseded,

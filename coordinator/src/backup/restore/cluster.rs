@@ -51,11 +51,11 @@ impl BackupRestore {
         &self,
         clock: &dyn Clock,
     ) -> Result<(RestoredMember, BTreeSet<u64>), FarmBackupError> {
-        let found = self.pending()?.and_then(|pending| {
+        let pending_restore = self.pending()?.and_then(|pending| {
             let cluster: ClusterId = pending.cluster.parse().ok()?;
             Some((cluster, pending.waiting))
         });
-        let (cluster, mut waiting) = found.unwrap_or_else(|| {
+        let (cluster, mut waiting) = pending_restore.unwrap_or_else(|| {
             let cluster = restore::new_cluster(&self.backup.state.header, clock);
             (cluster, self.plan.members.clone())
         });
@@ -70,20 +70,21 @@ impl BackupRestore {
             ..self.plan.clone()
         };
         let (account, identity) = (self.account.clone(), self.identity());
-        let made = restore::restore_with(&plan, clock, |machine| {
+        let outcome = restore::restore_with(&plan, clock, |machine| {
             machine.relocate_store(account, identity);
         })?;
         waiting.remove(&plan.member);
         self.set_pending(&cluster, &waiting)?;
-        Ok((made, waiting))
+        Ok((outcome, waiting))
     }
 
     /// The restore of this backup that waits for this member.
     pub(super) fn pending(&self) -> Result<Option<PendingRestore>, FarmBackupError> {
-        let found = self.store.get(PENDING)?;
-        let found = found.and_then(|(_, json)| serde_json::from_slice(&json).ok());
+        let pending_restore = self.store.get(PENDING)?;
+        let pending_restore =
+            pending_restore.and_then(|(_, json)| serde_json::from_slice(&json).ok());
         let waits = |pending: &PendingRestore| pending.waiting.contains(&self.plan.member);
-        let Some(pending) = found.filter(waits) else {
+        let Some(pending) = pending_restore.filter(waits) else {
             return Ok(None);
         };
         if pending.backup == self.backup.summary.id && pending.members == self.plan.addresses {

@@ -83,22 +83,23 @@ impl PhaseQueue {
     }
 
     /// Adds the activity up to the command `last`. Returns whether there was any.
-    pub(super) fn extend(&mut self, mut found: OpenActivity, last: Seq, now: Timestamp) -> bool {
-        let has_changes =
-            found.gap_until.is_some() || !found.changes.is_empty() || !found.ended.is_empty();
-        if found.gap_until.is_some() {
+    pub(super) fn extend(&mut self, mut activity: OpenActivity, last: Seq, now: Timestamp) -> bool {
+        let has_changes = activity.gap_until.is_some()
+            || !activity.changes.is_empty()
+            || !activity.ended.is_empty();
+        if activity.gap_until.is_some() {
             // The ends of some work may be among the missed changes.
             self.phases.clear();
         }
-        found.changes.sort_by_key(|change| change.seq);
-        for change in found.changes {
+        activity.changes.sort_by_key(|change| change.seq);
+        for change in activity.changes {
             self.push(change, now);
         }
-        if let Some(seq) = found.gap_until {
+        if let Some(seq) = activity.gap_until {
             let place = self.waiting.partition_point(|(other, _)| *other <= seq);
             self.waiting.insert(place, (seq, WaitingPhase::Gap));
         }
-        for id in &found.ended {
+        for id in &activity.ended {
             self.phases.remove(id);
         }
         // A restarted member may apply commands again that it had examined before.

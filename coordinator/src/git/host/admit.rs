@@ -72,21 +72,22 @@ impl GitHost {
         self.notes
             .token_uses
             .note(&view, &tokens::hash(&token), now);
-        let written = path.strip_suffix(".git").unwrap_or(path);
+        let bare_path = path.strip_suffix(".git").unwrap_or(path);
         let kind = ScopedKind::HostedRepository;
-        let key = match view.resolve_name(kind, &principal, None, written) {
+        let key = match view.resolve_name(kind, &principal, None, bare_path) {
             Ok(key) => key,
             Err(choose @ CommandRejection::Ambiguous { .. }) => {
                 return Err(refuse(StatusCode::NOT_FOUND, choose.to_string()));
             }
             // It is missing, or is refused below and recorded for its owner.
-            Err(_) => view.key_in_url(kind, written),
+            Err(_) => view.key_in_url(kind, bare_path),
         };
-        let wanted = key.as_str();
-        let owner = view.owner_of_hosted(wanted);
-        let served =
-            |spec: &RepositorySpec| spec.hosted() == Some(wanted) && Some(&spec.team) == owner;
-        let found = view
+        let repository_key = key.as_str();
+        let owner = view.owner_of_hosted(repository_key);
+        let served = |spec: &RepositorySpec| {
+            spec.hosted() == Some(repository_key) && Some(&spec.team) == owner
+        };
+        let repository_entry = view
             .repositories()
             .iter()
             .find(|(_, record)| served(&record.spec))
@@ -94,24 +95,24 @@ impl GitHost {
         // In the owner's log: in the caller's, it would reveal that the repository exists.
         let refused = |owner: &TeamName, why: String| {
             let what = format!("git {}", service.verb());
-            let object = format!("repository {wanted}");
+            let object = format!("repository {repository_key}");
             self.notes.add(AuditRecord {
                 refused: why,
                 ..audit::action(&principal, &what, object, Some(owner.clone()))
             });
         };
         // A repository that the caller may not see is reported as missing.
-        let seen = found.filter(|(_, repository)| {
+        let visible_repository = repository_entry.filter(|(_, repository)| {
             let sees = authorize(&principal, AccessVerb::View, Some(&repository.team));
             sees.map_err(|denied| refused(&repository.team, denied.to_string()))
                 .is_ok()
         });
-        let Some((name, repository)) = seen else {
-            if let Some(notice) = view.move_notice_for(kind, &principal, written) {
+        let Some((name, repository)) = visible_repository else {
+            if let Some(notice) = view.move_notice_for(kind, &principal, bare_path) {
                 return Err(refuse(StatusCode::NOT_FOUND, notice));
             }
             let text = format!(
-                "no repository `{written}` is hosted here: declare a resource of kind Repository with `url: farm:{written}` and `oast apply` it"
+                "no repository `{bare_path}` is hosted here: declare a resource of kind Repository with `url: farm:{bare_path}` and `oast apply` it"
             );
             return Err(refuse(StatusCode::NOT_FOUND, text));
         };
@@ -136,7 +137,7 @@ impl GitHost {
             }
             RepositoryPlace::Ledger(view)
         } else {
-            RepositoryPlace::Folder(self.find_or_create(&name, wanted, service).await?)
+            RepositoryPlace::Folder(self.find_or_create(&name, repository_key, service).await?)
         };
         Ok(AdmittedRequest {
             guard: TransferGuard::new(
@@ -162,9 +163,9 @@ impl GitHost {
     ) -> Result<PathBuf, Response> {
         let folder = self.repositories.git_dir();
         let place = place(folder, key);
-        let (gate, found) = (self.farm.git_folder(), place.clone());
+        let (gate, repository_path) = (self.farm.git_folder(), place.clone());
         let finding = gate.run(&self.tasks, "find-repository", move || {
-            is_complete_repository(&found)
+            is_complete_repository(&repository_path)
         });
         let exists = finding.await.map_err(refuse_for_folder)?;
         if service == GitService::Receive || !exists {
@@ -172,8 +173,8 @@ impl GitHost {
         }
         if !exists {
             let making = create_repository(folder.to_owned(), place.clone());
-            let made = run_to_completion(&self.tasks, "git-init", making).await?;
-            made.map_err(|err| {
+            let init_result = run_to_completion(&self.tasks, "git-init", making).await?;
+            init_result.map_err(|err| {
                 warn!(repository = %name, error = %err, "Failed to create a repository.");
                 refuse(StatusCode::INTERNAL_SERVER_ERROR, err.to_string())
             })?;

@@ -31,10 +31,10 @@ impl GitHost {
     ) -> Result<(Vec<u8>, Vec<RunId>), String> {
         let mut report = Vec::new();
         let read = stdout.take(REPORT_MAX).read_to_end(&mut report).await;
-        let ended = read.and(child.wait().await);
+        let exit_status = read.and(child.wait().await);
         if let GitDirectory::Own(workspace, Some(write)) = directory {
             let (key, user) = (admitted.key(), &admitted.principal.name);
-            let committed = match &ended {
+            let committed = match &exit_status {
                 Ok(status) if status.success() => {
                     let repositories = &self.repositories;
                     repositories.commit_push(key, write, &workspace, user).await
@@ -55,7 +55,7 @@ impl GitHost {
         if !is_probe {
             self.note_push(&admitted, &report);
         }
-        ended.map_err(|_| "git ended without a report")?;
+        exit_status.map_err(|_| "git ended without a report")?;
         let runs = self.report_push(&admitted, &report).await;
         Ok((report, runs))
     }
@@ -81,8 +81,8 @@ impl GitHost {
             heads.scan.pushed = pusher::branches(report);
             Ok::<_, ListRefsError>(heads)
         };
-        let mut told = scan_and_report(&self.farm, &admitted.name, None, None, look).await;
-        if let Ok(runs) = &mut told {
+        let mut reported_refs = scan_and_report(&self.farm, &admitted.name, None, None, look).await;
+        if let Ok(runs) = &mut reported_refs {
             let scanner = OtherRefsScanner {
                 farm: &self.farm,
                 repository: &admitted.repository,
@@ -97,7 +97,7 @@ impl GitHost {
             let tagged = scanner.run(list, std::future::ready(())).await;
             runs.extend(tagged.unwrap_or_default().runs);
         }
-        match told {
+        match reported_refs {
             Ok(runs) => {
                 for (repository, run) in &runs {
                     info!(%repository, run_id = %run, "A push started a run.");

@@ -44,10 +44,10 @@ pub(super) struct ServicePath {
 pub(super) async fn advertise(
     State(host): State<GitHost>,
     UrlPath(path): UrlPath<RepositoryPath>,
-    Query(wanted): Query<ServiceQuery>,
+    Query(query): Query<ServiceQuery>,
     headers: HeaderMap,
 ) -> Response {
-    let Some(service) = wanted.service.as_deref().and_then(GitService::parse) else {
+    let Some(service) = query.service.as_deref().and_then(GitService::parse) else {
         return refuse(
             StatusCode::FORBIDDEN,
             "only Git's smart protocol is supported",
@@ -176,7 +176,7 @@ pub(super) async fn exchange(
         host.repositories.clone(),
         Arc::new(OnceLock::<String>::new()),
     );
-    let (is_spooled, noted) = (
+    let (is_spooled, space_error) = (
         matches!(directory, GitDirectory::Own(_, Some(_))),
         Arc::clone(&no_room),
     );
@@ -184,7 +184,7 @@ pub(super) async fn exchange(
     let require_room = move |bytes: u64| match is_spooled {
         true => repositories
             .require_room(bytes)
-            .map_err(|error| noted.get_or_init(|| error.to_string()).clone()),
+            .map_err(|error| space_error.get_or_init(|| error.to_string()).clone()),
         false => Ok(()),
     };
     host.tasks

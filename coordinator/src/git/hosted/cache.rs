@@ -78,27 +78,27 @@ impl PackCache {
             Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(0),
             listing => listing?,
         };
-        let mut found = Vec::new();
+        let mut cached_packs = Vec::new();
         for entry in listing {
             if let Ok(blob) = entry?.file_name().parse::<Digest>() {
                 let used = self.entry(blob).try_lock().map(|entry| entry.used);
-                found.push((used.unwrap_or(Duration::MAX), blob));
+                cached_packs.push((used.unwrap_or(Duration::MAX), blob));
             }
         }
-        found.sort_unstable();
-        let mut kept = 0;
-        for (_, blob) in found.into_iter().rev() {
+        cached_packs.sort_unstable();
+        let mut kept_bytes = 0;
+        for (_, blob) in cached_packs.into_iter().rev() {
             // A pack that exceeds the limit alone stays while it is the newest.
-            let fits = |bytes: &&u64| kept == 0 || kept + **bytes <= limit;
+            let fits = |bytes: &&u64| kept_bytes == 0 || kept_bytes + **bytes <= limit;
             if let Some(bytes) = sizes.get(&blob).filter(fits) {
-                kept += bytes;
+                kept_bytes += bytes;
             } else if let Ok(_unused) = self.entry(blob).try_lock() {
                 remove(&self.path(blob))?;
             }
         }
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.retain(|blob, entry| sizes.contains_key(blob) || Arc::strong_count(entry) > 1);
-        Ok(kept)
+        Ok(kept_bytes)
     }
 }
 
@@ -112,10 +112,11 @@ impl HostedRepositories {
         let (cache, meters) = (&self.0.cache, &self.0.meters);
         let mut entry = cache.entry(pack.blob).lock_owned().await;
         entry.used = self.0.farm.clock().monotonic();
-        let (path, known, link) = (cache.path(pack.blob), entry.verified.take(), target.clone());
+        let (path, verified_stamps, link) =
+            (cache.path(pack.blob), entry.verified.take(), target.clone());
         let linking = move || {
             let linked = || {
-                let stamps = verify(&path, known)?;
+                let stamps = verify(&path, verified_stamps)?;
                 link_files(&path.join(STEM), &link).map(|()| stamps)
             };
             linked().map_err(|err| path.exists().then_some(err))
@@ -189,19 +190,19 @@ fn link_files(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
     })
 }
 
-fn verify(entry: &Utf8Path, known: Option<FileStamps>) -> io::Result<FileStamps> {
-    let found = stamps(entry)?;
-    let is_known = known.as_ref() == Some(&found);
+fn verify(entry: &Utf8Path, verified_stamps: Option<FileStamps>) -> io::Result<FileStamps> {
+    let current_stamps = stamps(entry)?;
+    let is_known = verified_stamps.as_ref() == Some(&current_stamps);
     if is_known || fs::read(entry.join(CHECKSUM))? == checksum(entry)? {
-        return Ok(found);
+        return Ok(current_stamps);
     }
     Err(io::Error::other("its checksum does not match"))
 }
 
 fn stamps(entry: &Utf8Path) -> io::Result<FileStamps> {
     let stamp = |ending: &&str| {
-        let found = fs::metadata(entry.join(STEM).with_extension(ending))?;
-        Ok((found.len(), found.modified()?))
+        let metadata = fs::metadata(entry.join(STEM).with_extension(ending))?;
+        Ok((metadata.len(), metadata.modified()?))
     };
     ENDINGS.iter().map(stamp).collect()
 }

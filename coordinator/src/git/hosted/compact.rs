@@ -25,8 +25,8 @@ fn choose(packs: &[HostedBlob]) -> Vec<HostedBlob> {
     let mut packs = packs.to_vec();
     packs.sort_by_key(|pack| Reverse(pack.bytes));
     let is_large = |index: &usize| packs[*index].bytes / 2 >= total_bytes(&packs[index + 1..]);
-    let kept = (0..KEPT_MAX).take_while(is_large).count();
-    packs.split_off(kept)
+    let kept_count = (0..KEPT_MAX).take_while(is_large).count();
+    packs.split_off(kept_count)
 }
 
 fn total_bytes(packs: &[HostedBlob]) -> u64 {

@@ -123,8 +123,8 @@ impl RepositoryImport<'_> {
         let (farm, tasks) = (&self.repositories.0.farm, &self.repositories.0.tasks);
         let place = self.place.clone();
         let listing = move || list(&place).map_err(file_error(&place));
-        let listed = farm.git_folder().run(tasks, "list-repository", listing);
-        let Some((head, lfs_files)) = listed.await?? else {
+        let listing_result = farm.git_folder().run(tasks, "list-repository", listing);
+        let Some((head, lfs_files)) = listing_result.await?? else {
             return Ok(None);
         };
         let refs = read_refs(self.git()).await?;
@@ -164,29 +164,33 @@ impl RepositoryImport<'_> {
     }
 
     /// Returns the number of changed refs.
-    async fn copy_refs(&self, known: &RefTable, found: &RefTable) -> Result<usize, HostedError> {
-        let updates = differences(known, found);
+    async fn copy_refs(
+        &self,
+        known_refs: &RefTable,
+        source_refs: &RefTable,
+    ) -> Result<usize, HostedError> {
+        let updates = differences(known_refs, source_refs);
         let mut updates: Vec<(String, HostedRefUpdate)> = updates.into_iter().collect();
         // A deleted name may be the directory of a new one.
         updates.sort_by_key(|(_, update)| update.new.is_some());
-        let mut wanted = Vec::new();
+        let mut new_objects = Vec::new();
         for (name, update) in &mut updates {
             let Some(new) = &mut update.new else { continue };
             if let Some(branch) = name.strip_prefix("refs/heads/") {
                 new.pusher = pusher::of(&self.place, branch, &new.object).await;
             }
-            wanted.push(new.object.clone());
+            new_objects.push(new.object.clone());
         }
         for part in updates.chunks(REFS_AT_ONCE) {
             let (write, _) = self.repositories.begin(&self.key, &self.team, true).await?;
             let mut pack = None;
             // The first command brings the objects of all.
-            if !wanted.is_empty() {
+            if !new_objects.is_empty() {
                 let workspace = self.repositories.scratch().await?;
-                if let Some(file) = self.pack(&workspace, &wanted, known).await? {
+                if let Some(file) = self.pack(&workspace, &new_objects, known_refs).await? {
                     pack = Some(self.repositories.put(&file).await?);
                 }
-                wanted.clear();
+                new_objects.clear();
             }
             let push = |write: u64| HostedAction::Push {
                 write,
@@ -198,26 +202,32 @@ impl RepositoryImport<'_> {
         Ok(updates.len())
     }
 
-    /// Packs what `wanted` reaches and `known` does not. The reflogs add commits that were
+    /// Packs what `new_objects` reaches and `known_refs` does not. The reflogs add commits that were
     /// force-pushed away, which a run may still need.
     async fn pack(
         &self,
         workspace: &Workspace,
-        wanted: &[String],
-        known: &RefTable,
+        new_objects: &[String],
+        known_refs: &RefTable,
     ) -> Result<Option<Utf8PathBuf>, HostedError> {
-        if known.is_empty() {
+        if known_refs.is_empty() {
             let counts = output(self.git(), ["count-objects", "-v"]).await?;
             self.repositories.require_room(size_in(&counts))?;
         }
         // Git may have pruned a known object since the last pass.
-        let known: BTreeSet<String> = known.values().map(|it| it.object.clone() + "\n").collect();
+        let known_refs: BTreeSet<String> = known_refs
+            .values()
+            .map(|it| it.object.clone() + "\n")
+            .collect();
         let mut finding = self.git();
-        finding.stdin(workspace.input(&String::from_iter(known))?);
-        let found = output(finding, ["cat-file", "--batch-check=^%(objectname)"]).await?;
-        let found = String::from_utf8_lossy(&found);
-        let mut lines: Vec<&str> = found.lines().filter(|it| it.starts_with('^')).collect();
-        lines.extend(wanted.iter().map(String::as_str));
+        finding.stdin(workspace.input(&String::from_iter(known_refs))?);
+        let check_output = output(finding, ["cat-file", "--batch-check=^%(objectname)"]).await?;
+        let check_output = String::from_utf8_lossy(&check_output);
+        let mut lines: Vec<&str> = check_output
+            .lines()
+            .filter(|it| it.starts_with('^'))
+            .collect();
+        lines.extend(new_objects.iter().map(String::as_str));
         let input = lines.join("\n") + "\n";
         let options = ["--revs", "--reflog"];
         workspace.make_pack(self.git(), &options, &input).await

@@ -135,8 +135,8 @@ fn require_chunks(store: &ArtifactStore, blob: Digest) -> Result<(), StoreError>
     let fault = OnceLock::new();
     for_each_parallel(&chunks, |&(chunk, len)| -> Result<(), StoreError> {
         let object = StoreObject::Chunk(chunk);
-        let found = store.backend().stat(&object.name())?;
-        if !found.is_some_and(|found| object.may_have_size(found.size, Some(len)))
+        let info = store.backend().stat(&object.name())?;
+        if !info.is_some_and(|info| object.may_have_size(info.size, Some(len)))
             && let Err(err) = verify(chunk)
         {
             drop(fault.set(err));

@@ -55,14 +55,16 @@ impl HostedRepositories {
         // On a small disk, half of the space that Git may use stays free for pushes and loads.
         let (this, cached) = (self.clone(), self.0.meters.cache_bytes.clone());
         let evicting = move || {
-            let kept = this.0.cache.evict(&sizes, CACHE_BYTES_MAX)?;
+            let kept_bytes = this.0.cache.evict(&sizes, CACHE_BYTES_MAX)?;
             match this.room() {
-                Ok(room) if room < kept => this.0.cache.evict(&sizes, room.midpoint(kept)),
-                _ => Ok(kept),
+                Ok(room) if room < kept_bytes => {
+                    this.0.cache.evict(&sizes, room.midpoint(kept_bytes))
+                }
+                _ => Ok(kept_bytes),
             }
         };
         match self.0.tasks.blocking("evict-packs", evicting).await {
-            Ok(Ok(kept)) => cached.set(kept),
+            Ok(Ok(kept_bytes)) => cached.set(kept_bytes),
             Ok(Err(error)) => warn!(%error, "Failed to trim the Git cache."),
             Err(error) => warn!(%error, "Failed to trim the Git cache."),
         }

@@ -76,8 +76,8 @@ impl Workspace {
     /// A file with this text, as the input of a git process.
     pub(super) fn input(&self, text: &str) -> Result<File, HostedError> {
         let path = self.path.join("input");
-        let written = in_place(|| fs::write(&path, text).and_then(|()| File::open(&path)));
-        written.map_err(file_error(&path))
+        let file_result = in_place(|| fs::write(&path, text).and_then(|()| File::open(&path)));
+        file_result.map_err(file_error(&path))
     }
 
     /// Runs `git pack-objects` with these options and this input. Returns the pack, which is
@@ -96,14 +96,14 @@ impl Workspace {
             .stdout(file)
             .stderr(Stdio::piped());
         let child = git.spawn().map_err(GitError::Start)?;
-        let ended = child.wait_with_output().await.map_err(GitError::Start)?;
-        if !ended.status.success() {
-            let said = String::from_utf8_lossy(&ended.stderr).trim().to_owned();
+        let output = child.wait_with_output().await.map_err(GitError::Start)?;
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
             let verb = "pack-objects".to_owned();
-            return Err(GitError::Failed { verb, said }.into());
+            return Err(GitError::Failed { verb, said: stderr }.into());
         }
-        let made = in_place(|| fs::metadata(&path)).map_err(file_error(&path))?;
-        if made.len() == EMPTY_PACK_BYTES {
+        let metadata = in_place(|| fs::metadata(&path)).map_err(file_error(&path))?;
+        if metadata.len() == EMPTY_PACK_BYTES {
             return Ok(None);
         }
         index_pack(&path).await?;
@@ -207,8 +207,8 @@ impl HostedRepositories {
                 refs,
             })
         };
-        let made = self.0.tasks.blocking("make-workspace", making).await?;
-        let workspace = made.map_err(file_error(&self.0.work))?;
+        let workspace_result = self.0.tasks.blocking("make-workspace", making).await?;
+        let workspace = workspace_result.map_err(file_error(&self.0.work))?;
         let mut links = Vec::new();
         for pack in &workspace.packs {
             links.push(self.link_pack(*pack, workspace.pack_path(*pack)));

@@ -40,8 +40,8 @@ impl HostedRepositories {
                 action,
             })),
         };
-        let written = self.0.farm.write(&request).await?;
-        Ok(self.0.farm.wait_for_applied(written.seq).await.ok())
+        let write_result = self.0.farm.write(&request).await?;
+        Ok(self.0.farm.wait_for_applied(write_result.seq).await.ok())
     }
 
     /// Opens a write, and returns a view of the repository that it belongs to.

@@ -50,22 +50,22 @@ impl CronTriggers {
             let Some(state) = crons.get_shared(key) else {
                 continue;
             };
-            let known = match self.0.get(key) {
-                Some(known) if Arc::ptr_eq(&known.state, &state) => known,
+            let schedule = match self.0.get(key) {
+                Some(schedule) if Arc::ptr_eq(&schedule.state, &state) => schedule,
                 _ => {
                     self.0.insert(key.clone(), KnownCron::of(state));
                     &self.0[key]
                 }
             };
-            for first in &known.next {
+            for first in &schedule.next {
                 if *first > wall {
                     // Avoid a busy loop when the clock is just short of the due time.
                     let left = first.since(wall) + Duration::from_millis(1);
                     rest = Some(rest.map_or(left, |rest| rest.min(left)));
                 }
             }
-            let moved = view.changed_input(&known.state).is_some();
-            if moved || known.next.iter().any(|first| *first <= wall) {
+            let moved = view.changed_input(&schedule.state).is_some();
+            if moved || schedule.next.iter().any(|first| *first <= wall) {
                 due.push(key.clone());
             }
         }

@@ -33,10 +33,10 @@ impl LeaderReconciler {
         }
         let mut running = RunningVersions::default();
         for name in view.fleets().keys() {
-            let seen = self.term_state.observation(name);
+            let observation = self.term_state.observation(name);
             running.add(
                 name,
-                seen.filter(|seen| seen.look >= self.looks.number(name)),
+                observation.filter(|observation| observation.look >= self.looks.number(name)),
             );
         }
         let mut expired: BTreeMap<ImageName, BTreeSet<u32>> = BTreeMap::new();

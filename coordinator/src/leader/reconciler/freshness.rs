@@ -43,12 +43,12 @@ impl ObservationFreshness {
         let holdovers = fleet.holdovers.iter();
         let holdovers = holdovers.map(|holdover| InstanceWriter::Lease(holdover.token));
         let hands = tasks.chain(holdovers).collect();
-        let wanted = self.0.entry(fleet.spec.name.clone()).or_default();
-        if !wanted.hands.is_subset(&hands) {
-            wanted.look += 1;
+        let requirement = self.0.entry(fleet.spec.name.clone()).or_default();
+        if !requirement.hands.is_subset(&hands) {
+            requirement.look += 1;
         }
-        wanted.hands = hands;
-        wanted.look
+        requirement.hands = hands;
+        requirement.look
     }
 
     /// The number of the first observation that is fresh enough.

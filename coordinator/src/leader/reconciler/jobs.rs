@@ -23,8 +23,8 @@ impl LeaderReconciler {
             let mut times = earlier.remove(name).unwrap_or_default();
             times.retain(|command, (state, _)| fleet.commands.jobs.get(command) == Some(&*state));
             for (command, state) in &fleet.commands.jobs {
-                let known = times.entry(command.clone());
-                match known.or_insert_with(|| (state.clone(), state.next_due())).1 {
+                let entry = times.entry(command.clone());
+                match entry.or_insert_with(|| (state.clone(), state.next_due())).1 {
                     // Avoid a busy loop when the clock is just short of the due time.
                     Some(due) if due > wall => {
                         rest = rest.min(due.since(wall) + Duration::from_millis(1));

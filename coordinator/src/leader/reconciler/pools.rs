@@ -50,8 +50,13 @@ impl LeaderReconciler {
             };
             if let Some(more) = more {
                 let key = (need.fleet.clone(), need.set.clone());
-                let known = self.trends.get(&key).filter(|known| known.more == more);
-                let trend = known.copied().unwrap_or(DemandTrend { more, since: now });
+                let last_trend = self
+                    .trends
+                    .get(&key)
+                    .filter(|last_trend| last_trend.more == more);
+                let trend = last_trend
+                    .copied()
+                    .unwrap_or(DemandTrend { more, since: now });
                 trends.insert(key, trend);
                 let wait = match more {
                     true => GROW_AFTER,

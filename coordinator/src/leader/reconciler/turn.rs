@@ -115,15 +115,15 @@ impl LeaderReconciler {
                 .difference(&connected.told)
                 .filter_map(|token| view.assignment(*token))
                 .collect();
-            let ended: Vec<LeaseToken> = connected.told.difference(&live).copied().collect();
-            let over = ended.iter().map(|token| (*token, applied));
+            let ended_leases: Vec<LeaseToken> = connected.told.difference(&live).copied().collect();
+            let over = ended_leases.iter().map(|token| (*token, applied));
             connected.over.extend(over);
             connected.told = live;
             let note = WorkerMessage::Assignments {
                 term,
                 applied,
                 begin,
-                ended,
+                ended: ended_leases,
             };
             self.acts.push(LeaderAction::Send { session, note });
         }
@@ -216,13 +216,13 @@ impl LeaderReconciler {
         self.unhealthy
             .retain(|name, _| view.fleets().contains(name));
         for (name, fleet) in view.fleets().iter().filter(|(name, _)| due.contains(name)) {
-            let seen = self.term_state.observation(name);
-            if seen.is_none_or(|seen| seen.error.is_some()) {
+            let observation = self.term_state.observation(name);
+            if observation.is_none_or(|observation| observation.error.is_some()) {
                 self.outages.insert(name.clone(), time);
             }
-            if let Some(seen) = seen {
+            if let Some(observation) = observation {
                 let unhealthy = self.unhealthy.entry(name.clone()).or_default();
-                unhealthy.observe(seen, &view.busy_instances(fleet), time);
+                unhealthy.observe(observation, &view.busy_instances(fleet), time);
             }
             let since = self.outages.get(name).map_or(began, |end| began.max(*end));
             let young = self.looks.required_observation(view, fleet);
@@ -230,16 +230,16 @@ impl LeaderReconciler {
             if self.pending.contains_key(&key) {
                 continue;
             }
-            let Some(seen) = self.term_state.observation(name) else {
+            let Some(observation) = self.term_state.observation(name) else {
                 let note = self.term_state.why_unobserved(view, fleet);
                 self.term_state.set_note(name, note);
                 continue;
             };
-            if seen.error.is_none() && seen.look < young {
+            if observation.error.is_none() && observation.look < young {
                 continue;
             }
             let replacement = self.replacement_input(view, fleet);
-            let decision = decide(view, fleet, seen, replacement, (time, since), wall);
+            let decision = decide(view, fleet, observation, replacement, (time, since), wall);
             let (note, until, command) = match decision {
                 PlannerDecision::Begin(begin) => {
                     let note = match fleet.deleting {
@@ -348,7 +348,7 @@ impl LeaderReconciler {
     /// Each fleet is watched by one session that reaches its provider, understands its keys and
     /// works for its team. Fleets that are not due keep their watch.
     fn assign_watches(&mut self, view: &Ledger, due: &BTreeSet<&FleetName>) {
-        let mut wanted: BTreeMap<SessionId, Vec<FleetWatch>> = BTreeMap::new();
+        let mut watches_by_session: BTreeMap<SessionId, Vec<FleetWatch>> = BTreeMap::new();
         let mut loads: BTreeMap<SessionId, usize> = BTreeMap::new();
         let mut watchers: BTreeMap<&FleetName, SessionId> = BTreeMap::new();
         for (id, connected) in self.term_state.sessions() {
@@ -391,7 +391,7 @@ impl LeaderReconciler {
                 .map(|(id, _)| id);
             if let Some(id) = watcher {
                 *loads.entry(id).or_default() += 1;
-                wanted.entry(id).or_default().push(FleetWatch {
+                watches_by_session.entry(id).or_default().push(FleetWatch {
                     fleet: view.watched_fleet(fleet),
                     probe: probe(view, fleet),
                     look: self.looks.number(name),
@@ -401,7 +401,7 @@ impl LeaderReconciler {
             }
         }
         for (session, connected) in self.term_state.sessions_mut() {
-            let mut list = wanted.remove(&session).unwrap_or_default();
+            let mut list = watches_by_session.remove(&session).unwrap_or_default();
             let is_kept = |watch: &&FleetWatch| {
                 !due.contains(&watch.fleet.name) && view.fleets().contains(&watch.fleet.name)
             };
@@ -446,7 +446,7 @@ impl LeaderReconciler {
 fn decide(
     view: &Ledger,
     fleet: &FleetRecord,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     replacement: Option<ReplacementInput<'_>>,
     (now, since): (Timestamp, Timestamp),
     wall: Timestamp,
@@ -472,7 +472,7 @@ fn decide(
         fleet,
         rollout,
         in_repair: &in_repair,
-        seen,
+        seen: observation,
         now,
         since,
         frozen: view.frozen(&fleet.spec.name),

@@ -48,8 +48,8 @@ pub fn check_account(
     };
     // Only a write shows a full account, or a role that may only read.
     let marker = Bytes::from_static(b"checked\n");
-    let written = backend.put(&format!("members/{writer}"), marker, WriteCondition::Always);
-    written.map_err(|err| FolderFault::of_backend(backend, &err))?;
+    let write_result = backend.put(&format!("members/{writer}"), marker, WriteCondition::Always);
+    write_result.map_err(|err| FolderFault::of_backend(backend, &err))?;
     Ok(state)
 }
 
@@ -67,14 +67,14 @@ pub(super) fn require_unused(backend: &dyn StoreBackend, cluster: &str) -> Resul
         return Err(foreign(format!("the cluster {owner} owns it")));
     }
     let mut is_used = false;
-    let listed = backend.list("manifests/", &mut |page| {
+    let list_result = backend.list("manifests/", &mut |page| {
         is_used = !page.is_empty();
         match is_used {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }
     });
-    listed.map_err(|err| FolderFault::of_backend(backend, &err))?;
+    list_result.map_err(|err| FolderFault::of_backend(backend, &err))?;
     if !is_used {
         return Ok(());
     }

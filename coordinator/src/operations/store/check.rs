@@ -103,9 +103,9 @@ impl FolderCheck {
             };
         }
         let folder = self.location.path(self.kind);
-        let written = self.write();
+        let write_result = self.write();
         let space = measure(folder);
-        let fault = match &written {
+        let fault = match &write_result {
             Err(fault) => Some(fault.clone()),
             Ok(_) => space.and_then(|(free, size)| {
                 let reserve = self.location.reserve.min(size / RESERVE_SHARE);
@@ -125,7 +125,7 @@ impl FolderCheck {
                 free: space.map(|(free, _)| free),
                 ..fault.map_or(working, FolderReport::from)
             },
-            is_alone: written.is_ok_and(|missing| 2 * missing > self.peers.len()),
+            is_alone: write_result.is_ok_and(|missing| 2 * missing > self.peers.len()),
         }
     }
 
@@ -137,8 +137,8 @@ impl FolderCheck {
             create_layout(folder)?;
         }
         let missing = StoreMarkers::new(folder, self.member).missing(&self.peers);
-        let written = missing.map(|missing| missing.len());
-        written.map_err(|err| FolderFault::io(folder, &err))
+        let missing_count = missing.map(|missing| missing.len());
+        missing_count.map_err(|err| FolderFault::io(folder, &err))
     }
 }
 
@@ -159,11 +159,11 @@ pub(super) fn create_layout(folder: &Path) -> Result<(), FolderFault> {
 
 /// The available and total bytes of a folder's file system, if it reports them.
 fn measure(folder: &Path) -> Option<(u64, u64)> {
-    let found = statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
-    let has_inodes = found.f_files == 0 || found.f_favail > 0;
-    let free = if has_inodes { found.f_bavail } else { 0 };
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Some((bytes(free), bytes(found.f_blocks)))
+    let stats = statvfs(folder).ok().filter(|stats| stats.f_blocks > 0)?;
+    let has_inodes = stats.f_files == 0 || stats.f_favail > 0;
+    let free = if has_inodes { stats.f_bavail } else { 0 };
+    let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
+    Some((bytes(free), bytes(stats.f_blocks)))
 }
 
 /// A request to a member with an empty folder used to leave a repository without branches there.

@@ -25,8 +25,8 @@ impl VaultEntry {
     /// Azure ignores the case of a tag's name.
     fn tag(&self, name: &str) -> Option<&str> {
         let mut tags = self.tags.iter();
-        let found = tags.find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.trim())
+        let tag_entry = tags.find(|(key, _)| key.eq_ignore_ascii_case(name));
+        tag_entry.map(|(_, value)| value.trim())
     }
 
     pub(super) fn is_for_fleet(&self) -> bool {
@@ -74,11 +74,11 @@ impl VaultSync {
         }
         withdrawn.retain(|key| !offered.contains_key(key));
         for (fleet, name) in withdrawn {
-            let shown = format!("{name} of fleet {fleet}");
+            let label = format!("{name} of fleet {fleet}");
             let command = Command::DeleteFleetSecret { fleet, name };
-            if let Err(err) = self.change("deleted", &shown, command).await {
+            if let Err(err) = self.change("deleted", &label, command).await {
                 let why = format!("its copy could not be removed: {}", chain(&err));
-                skipped.insert(shown, why);
+                skipped.insert(label, why);
             }
         }
         for (key, entry) in offered {
@@ -97,14 +97,15 @@ impl VaultSync {
                 "a fleet's secret needs cluster version 4: upgrade every member".to_owned(),
             );
         }
-        let (team, named) = (&self.vault.team, entry.tag(FLEET_TAG).unwrap_or_default());
-        let (prefix, bare) = scoped::split(named);
+        let (team, fleet_tag) = (&self.vault.team, entry.tag(FLEET_TAG).unwrap_or_default());
+        let (prefix, bare) = scoped::split(fleet_tag);
         let key = view.key_for(ScopedKind::Fleet, team, bare);
         let is_own = prefix
             .is_none_or(|prefix| prefix == team.as_str() || view.renamed_to(prefix) == Some(team));
         let fleet = view.fleets().get(key.as_str());
         let fleet = fleet.filter(|fleet| is_own && fleet.spec.team == *team);
-        let missing = || format!("team `{team}` has no fleet `{named}`, which `{FLEET_TAG}` names");
+        let missing =
+            || format!("team `{team}` has no fleet `{fleet_tag}`, which `{FLEET_TAG}` names");
         Ok(fleet.ok_or_else(missing)?.spec.name.clone())
     }
 
@@ -137,8 +138,8 @@ impl VaultSync {
             .secrets
             .prepare_for_fleet(scope, name.clone(), value, Some(origin));
         let command = storing.await.map_err(describe)?;
-        let shown = format!("{name} of fleet {fleet}");
-        self.change("set", &shown, command)
+        let label = format!("{name} of fleet {fleet}");
+        self.change("set", &label, command)
             .await
             .map_err(describe)?;
         Ok(())

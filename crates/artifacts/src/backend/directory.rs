@@ -94,8 +94,8 @@ impl DirectoryBackend {
         }
         for file in files {
             let opened = none_if_not_found(open(&file.path));
-            if let Some(found) = opened.map_err(|err| BackendError::io("open", &file.path, err))? {
-                return Ok(Some((found, file)));
+            if let Some(value) = opened.map_err(|err| BackendError::io("open", &file.path, err))? {
+                return Ok(Some((value, file)));
             }
         }
         Ok(None)
@@ -138,8 +138,9 @@ impl DirectoryBackend {
         for file in self.files(name)? {
             let failed = |err| BackendError::io("remove", &file.path, err);
             if let Some(version) = only {
-                let found = none_if_not_found(fs::metadata(&file.path)).map_err(failed)?;
-                if found.is_none_or(|found| version_of(&found, file.is_trash) != *version) {
+                let metadata = none_if_not_found(fs::metadata(&file.path)).map_err(failed)?;
+                if metadata.is_none_or(|metadata| version_of(&metadata, file.is_trash) != *version)
+                {
                     continue;
                 }
             }
@@ -214,7 +215,7 @@ fn version_of(metadata: &Metadata, is_trash: bool) -> ObjectVersion {
 }
 
 fn describe(name: String, metadata: &Metadata, is_trash: bool) -> ObjectInfo {
-    let written = metadata.modified().unwrap_or_else(|_| wall_clock());
+    let modified_at = metadata.modified().unwrap_or_else(|_| wall_clock());
     // Rounded up, so that a move never seems earlier than it was.
     let changed = Duration::from_secs(u64::try_from(metadata.ctime()).unwrap_or(0) + 1);
     ObjectInfo {
@@ -222,10 +223,10 @@ fn describe(name: String, metadata: &Metadata, is_trash: bool) -> ObjectInfo {
         size: metadata.len(),
         modified: match is_trash {
             true => SystemTime::UNIX_EPOCH + changed,
-            false => written,
+            false => modified_at,
         },
         version: version_of(metadata, is_trash),
-        trashed: is_trash.then_some(written),
+        trashed: is_trash.then_some(modified_at),
     }
 }
 
@@ -239,9 +240,9 @@ impl StoreBackend for DirectoryBackend {
     }
 
     fn stat(&self, name: &str) -> Result<Option<ObjectInfo>, BackendError> {
-        let found = self.find(name, |path| fs::metadata(path))?;
-        let found = found.filter(|(metadata, _)| !metadata.is_dir());
-        Ok(found.map(|(metadata, file)| describe(name.to_owned(), &metadata, file.is_trash)))
+        let entry = self.find(name, |path| fs::metadata(path))?;
+        let entry = entry.filter(|(metadata, _)| !metadata.is_dir());
+        Ok(entry.map(|(metadata, file)| describe(name.to_owned(), &metadata, file.is_trash)))
     }
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {

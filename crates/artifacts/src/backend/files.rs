@@ -64,14 +64,14 @@ pub(crate) fn replace_file(
     synced: bool,
 ) -> Result<(), BackendError> {
     write_temporary(temporary, bytes)?;
-    let made = if synced { sync_file(temporary) } else { Ok(()) };
-    let made = made.and_then(|()| {
+    let result = if synced { sync_file(temporary) } else { Ok(()) };
+    let result = result.and_then(|()| {
         fs::rename(temporary, path).map_err(|err| BackendError::io("rename to", path, err))
     });
-    if made.is_err() {
+    if result.is_err() {
         let _ = fs::remove_file(temporary);
     }
-    made?;
+    result?;
     if synced {
         sync_folder(folder_of(path))?;
     }
@@ -79,13 +79,13 @@ pub(crate) fn replace_file(
 }
 
 pub(crate) fn write_temporary(path: &Utf8Path, bytes: &[u8]) -> Result<(), BackendError> {
-    let made = (|| {
+    let write_result = (|| {
         let mut file = File::create_new(path)?;
         file.write_all(bytes)?;
         start_writeback(&file);
         Ok(())
     })();
-    made.map_err(|err| {
+    write_result.map_err(|err| {
         let _ = fs::remove_file(path);
         BackendError::io("write", path, err)
     })

@@ -106,8 +106,8 @@ impl StoreBackend for MemoryBackend {
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {
         let state = self.request("read", name)?;
-        let found = state.objects.get(name);
-        Ok(found.map(|found| (found.describe(name), found.bytes.clone().into())))
+        let object = state.objects.get(name);
+        Ok(object.map(|object| (object.describe(name), object.bytes.clone().into())))
     }
 
     fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>, BackendError> {
@@ -120,11 +120,13 @@ impl StoreBackend for MemoryBackend {
 
     fn put(&self, name: &str, bytes: Bytes, condition: WriteCondition) -> Result<(), BackendError> {
         let mut state = self.request("write", name)?;
-        let found = state.objects.get(name);
+        let stored_object = state.objects.get(name);
         let holds = match condition {
             WriteCondition::Always => true,
-            WriteCondition::Absent => found.is_none(),
-            WriteCondition::Unchanged(version) => found.is_some_and(|found| found.is(&version)),
+            WriteCondition::Absent => stored_object.is_none(),
+            WriteCondition::Unchanged(version) => {
+                stored_object.is_some_and(|stored_object| stored_object.is(&version))
+            }
         };
         if !holds {
             return Err(BackendError::changed("write", name));
@@ -159,9 +161,9 @@ impl StoreBackend for MemoryBackend {
 
     fn touch(&self, name: &str) -> Result<(), BackendError> {
         let state = &mut *self.request("touch", name)?;
-        let found = state.objects.get_mut(name);
-        let found = found.ok_or_else(|| BackendError::missing("touch", name))?;
-        found.renew(state.requests, None);
+        let object = state.objects.get_mut(name);
+        let object = object.ok_or_else(|| BackendError::missing("touch", name))?;
+        object.renew(state.requests, None);
         Ok(())
     }
 
@@ -172,12 +174,12 @@ impl StoreBackend for MemoryBackend {
         at: SystemTime,
     ) -> Result<(), BackendError> {
         let state = &mut *self.request("quarantine", name)?;
-        let found = state
+        let object = state
             .objects
             .get_mut(name)
-            .filter(|found| found.is(version));
-        let found = found.ok_or_else(|| BackendError::changed("quarantine", name))?;
-        found.renew(state.requests, Some(at));
+            .filter(|object| object.is(version));
+        let object = object.ok_or_else(|| BackendError::changed("quarantine", name))?;
+        object.renew(state.requests, Some(at));
         Ok(())
     }
 
@@ -190,7 +192,7 @@ impl StoreBackend for MemoryBackend {
             return Err(over_limit("remove from", LOCATION));
         }
         let deleted = objects.iter().map(|(name, version)| {
-            let is_meant = |found: &MemoryObject| version.iter().all(|version| found.is(version));
+            let is_meant = |object: &MemoryObject| version.iter().all(|version| object.is(version));
             state.objects.get(name).is_some_and(is_meant) && state.objects.remove(name).is_some()
         });
         Ok(deleted.collect())

@@ -109,11 +109,11 @@ impl StoreBackend for MirrorBackend {
         objects: &[(String, Option<ObjectVersion>)],
     ) -> Result<Vec<bool>, BackendError> {
         let deleted = self.primary.delete(objects)?;
-        let gone: Vec<_> = (objects.iter().zip(&deleted))
+        let deleted_objects: Vec<_> = (objects.iter().zip(&deleted))
             .filter(|((_, version), deleted)| **deleted || version.is_none())
             .map(|((name, _), _)| (name.clone(), None))
             .collect();
-        delete_all(&*self.secondary, &gone)?;
+        delete_all(&*self.secondary, &deleted_objects)?;
         Ok(deleted)
     }
 

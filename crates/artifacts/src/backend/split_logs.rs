@@ -114,19 +114,19 @@ impl StoreBackend for SplitLogs {
         let (mut bytes, mut at) = (Vec::new(), range.start);
         while at < range.end {
             let (number, within) = (at / PART_BYTES, at % PART_BYTES);
-            let wanted = (range.end - at).min(PART_BYTES - within);
+            let length = (range.end - at).min(PART_BYTES - within);
             let part = part_name(name, number);
-            let Some(piece) = self.0.get_range(&part, within..within + wanted)? else {
+            let Some(piece) = self.0.get_range(&part, within..within + length)? else {
                 if at == range.start && (number == 0 || self.0.stat(name)?.is_none()) {
                     return Ok(None);
                 }
                 break;
             };
             bytes.extend_from_slice(&piece);
-            if (piece.len() as u64) < wanted {
+            if (piece.len() as u64) < length {
                 break;
             }
-            at += wanted;
+            at += length;
         }
         Ok(Some(bytes.into()))
     }
@@ -200,10 +200,10 @@ impl StoreBackend for SplitLogs {
     fn list(&self, prefix: &str, visit: &mut PageVisitor<'_>) -> Result<(), BackendError> {
         let mut result = Ok(());
         self.0.list(prefix, &mut |page| {
-            let shown = page
+            let visible_objects = page
                 .into_iter()
                 .filter(|info| !info.name.starts_with(PARTS));
-            match shown.map(|info| self.whole(info)).collect() {
+            match visible_objects.map(|info| self.whole(info)).collect() {
                 Ok(page) => visit(page),
                 Err(err) => {
                     result = Err(err);

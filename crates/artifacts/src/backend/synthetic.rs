@@ -105,8 +105,8 @@ impl SyntheticBackend {
 
     fn set(&self, name: &str, state: SyntheticState) -> bool {
         let mut states = locked(&self.states);
-        let found = self.number(name).and_then(|number| states.get_mut(number));
-        found.map(|found| *found = state).is_some()
+        let slot = self.number(name).and_then(|number| states.get_mut(number));
+        slot.map(|slot| *slot = state).is_some()
     }
 }
 
@@ -125,8 +125,8 @@ impl StoreBackend for SyntheticBackend {
     }
 
     fn get(&self, name: &str) -> Result<Option<(ObjectInfo, Bytes)>, BackendError> {
-        let found = self.stat(name)?.zip(self.number(name));
-        Ok(found.map(|(info, number)| (info, manifest(number).encode().into())))
+        let entry = self.stat(name)?.zip(self.number(name));
+        Ok(entry.map(|(info, number)| (info, manifest(number).encode().into())))
     }
 
     fn get_range(&self, name: &str, _: Range<u64>) -> Result<Option<Bytes>, BackendError> {

@@ -228,7 +228,7 @@ fn listings_are_complete_and_batches_are_deleted(backend: &dyn StoreBackend) {
     assert_eq!(backend.folders("checks/").expect(REQUIRED), ["many"]);
     assert_eq!(backend.folders("checks/none/").expect(REQUIRED), [""; 0]);
     let mut pages = 0;
-    let listed = backend.list("checks/", &mut |_| {
+    let list_result = backend.list("checks/", &mut |_| {
         pages += 1;
         assert!(
             delete_version(backend, &beside),
@@ -236,7 +236,7 @@ fn listings_are_complete_and_batches_are_deleted(backend: &dyn StoreBackend) {
         );
         ControlFlow::Break(())
     });
-    assert_eq!((listed.expect(REQUIRED), pages), ((), 1));
+    assert_eq!((list_result.expect(REQUIRED), pages), ((), 1));
 
     let mut all: Vec<_> = many.into_iter().map(|name| (name, None)).collect();
     all.insert(3, (beside.name, None));

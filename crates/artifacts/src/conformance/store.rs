@@ -50,27 +50,32 @@ fn put_tree(store: &ArtifactStore, text: &str) -> Digest {
 }
 
 fn garbage_waits_in_the_trash_and_returns_when_needed(one: &ArtifactStore, other: &ArtifactStore) {
-    let [kept, gone] = ["kept", "gone"].map(|text| put_tree(one, text));
+    let [kept_tree, garbage_tree] = ["kept", "gone"].map(|text| put_tree(one, text));
     let put = |text: &str| one.put_bytes(text.as_bytes()).expect(REQUIRED).blob;
-    let [read, named, stored] = ["read", "named", "stored"].map(put);
-    for tree in [kept, gone] {
+    let [read, named_root, stored] = ["read", "named", "stored"].map(put);
+    for tree in [kept_tree, garbage_tree] {
         one.record_upload(tree, Some("web")).expect(REQUIRED);
     }
     let start = wall_clock();
-    let collect = |named: &[Digest], days: u32| {
-        let stats = other.collect(named.iter().copied(), start + DAY * days, DAY);
+    let collect = |named_root: &[Digest], days: u32| {
+        let stats = other.collect(named_root.iter().copied(), start + DAY * days, DAY);
         let stats = stats.expect(REQUIRED);
         (stats.moved.files, stats.restored, stats.removed.files)
     };
     assert_eq!(
-        other.reachable([kept].into_iter()).expect(REQUIRED).len(),
+        other
+            .reachable([kept_tree].into_iter())
+            .expect(REQUIRED)
+            .len(),
         3
     );
     assert_eq!(collect(&[], 0), (0, 0, 0), "all is young");
-    assert_eq!(collect(&[kept], 2), (9, 0, 0));
+    assert_eq!(collect(&[kept_tree], 2), (9, 0, 0));
     assert!(
         !one.try_has(read).expect(REQUIRED)
-            && one.try_is_uploaded_for(gone, "web").expect(REQUIRED)
+            && one
+                .try_is_uploaded_for(garbage_tree, "web")
+                .expect(REQUIRED)
     );
 
     assert_eq!(other.read_blob(read, 9).expect(REQUIRED), b"read");
@@ -79,20 +84,26 @@ fn garbage_waits_in_the_trash_and_returns_when_needed(one: &ArtifactStore, other
         one.try_has(put("stored")).expect(REQUIRED),
         "a write restores"
     );
-    let roots = [kept, read, named, stored];
+    let roots = [kept_tree, read, named_root, stored];
     assert_eq!(collect(&roots, 4).2, 0, "the quarantine lasts three days");
-    assert!(one.try_has(named).expect(REQUIRED), "a reference restores");
+    assert!(
+        one.try_has(named_root).expect(REQUIRED),
+        "a reference restores"
+    );
     assert_eq!(collect(&roots, 6), (0, 0, 3));
     assert!(matches!(
-        one.manifest(gone),
+        one.manifest(garbage_tree),
         Err(StoreError::Missing { .. })
     ));
-    assert!(!one.try_is_uploaded_for(gone, "web").expect(REQUIRED));
-    assert!(one.try_is_uploaded_for(kept, "web").expect(REQUIRED));
+    assert!(
+        !one.try_is_uploaded_for(garbage_tree, "web")
+            .expect(REQUIRED)
+    );
+    assert!(one.try_is_uploaded_for(kept_tree, "web").expect(REQUIRED));
     roots
         .iter()
         .for_each(|blob| one.verify(*blob).expect(REQUIRED));
-    let list = other.tree(kept).expect(REQUIRED);
+    let list = other.tree(kept_tree).expect(REQUIRED);
     assert!(other.read_file(&list, "file", 9).is_ok());
 
     assert_eq!(collect(&[], 6), (9, 0, 0));

@@ -94,9 +94,9 @@ impl LogCourier {
     pub fn upload(&mut self) -> Result<(), LogSegmentError> {
         let read = |err| StoreError::io("read", &self.path, err);
         let file = File::open(&self.path).map_err(read)?;
-        let written = file.metadata().map_err(read)?.len();
-        while self.carried < written {
-            let left = usize::try_from(written - self.carried).unwrap_or(PIECE_BYTES);
+        let file_size = file.metadata().map_err(read)?.len();
+        while self.carried < file_size {
+            let left = usize::try_from(file_size - self.carried).unwrap_or(PIECE_BYTES);
             let mut piece = vec![0; left.min(PIECE_BYTES)];
             file.read_exact_at(&mut piece, self.carried).map_err(read)?;
             let carried = self

@@ -200,17 +200,17 @@ impl ChunkBatch {
     }
 
     fn publish(&self, pending: Vec<PendingChunk>) -> Result<(), StoreError> {
-        let made = in_parallel(&pending, |file| {
+        let result = in_parallel(&pending, |file| {
             if !self.store.is_cache() {
                 sync_file(&file.temporary)?;
             }
             let path = self.store.object_path(StoreObject::Chunk(file.chunk));
             fs::rename(&file.temporary, &path).map_err(|err| StoreError::io("rename to", path, err))
         });
-        if made.is_err() {
+        if result.is_err() {
             remove_all(&pending);
         }
-        made
+        result
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BatchState> {

@@ -89,7 +89,7 @@ struct CollectionPass<'a> {
 impl Placement {
     fn collect(
         &self,
-        named: impl Iterator<Item = Digest>,
+        roots: impl Iterator<Item = Digest>,
         stored_since: SystemTime,
         mut fate: impl FnMut(&ObjectInfo) -> GarbageFate,
     ) -> Result<CollectionStats, StoreError> {
@@ -104,7 +104,7 @@ impl Placement {
             failed_move: None,
             stats: CollectionStats::default(),
         };
-        self.mark(&mut pass.marked, named, |_, info| {
+        self.mark(&mut pass.marked, roots, |_, info| {
             info.trashed.is_none() && info.modified >= stored_since
         })?;
         // Manifests go first, so that any manifest still visible has all its chunks.
@@ -163,7 +163,7 @@ impl CollectionPass<'_> {
         moves: &[(ObjectInfo, Option<SystemTime>)],
     ) -> Result<(), BackendError> {
         let backend = &self.placement.backend;
-        let done = map_on_threads(self.placement.threads(), moves, |(info, at)| {
+        let is_moved = map_on_threads(self.placement.threads(), moves, |(info, at)| {
             let moved = match at {
                 Some(at) => backend.trash(&info.name, &info.version, *at),
                 None => backend.touch(&info.name),
@@ -173,7 +173,7 @@ impl CollectionPass<'_> {
                 moved => moved.map(|()| true),
             }
         })?;
-        for ((info, at), _) in moves.iter().zip(done).filter(|(_, done)| *done) {
+        for ((info, at), _) in moves.iter().zip(is_moved).filter(|(_, is_moved)| *is_moved) {
             match at {
                 Some(_) => self.stats.moved.add(info.size),
                 None => self.stats.restored += 1,
@@ -211,31 +211,31 @@ impl CollectionPass<'_> {
 }
 
 impl ArtifactStore {
-    /// Moves objects to the trash if they are unreachable from `named` and were not stored within
+    /// Moves objects to the trash if they are unreachable from `roots` and were not stored within
     /// `unused`, and deletes old trash. Blocks while it reads every live list and manifest.
     ///
-    /// `now` comes from the caller's clock. `named` must contain every address that is still
+    /// `now` comes from the caller's clock. `roots` must contain every address that is still
     /// referenced.
     ///
     /// # Errors
     /// The store cannot be read or changed. The next call completes the remaining work.
     pub fn collect(
         &self,
-        named: impl Iterator<Item = Digest>,
+        roots: impl Iterator<Item = Digest>,
         now: SystemTime,
         unused: Duration,
     ) -> Result<CollectionStats, StoreError> {
         let before = now.checked_sub(unused).unwrap_or(SystemTime::UNIX_EPOCH);
         let is_expired = |since| now.duration_since(since).is_ok_and(|age| age >= QUARANTINE);
         self.placement()
-            .collect(named, before, |info| match info.trashed {
+            .collect(roots, before, |info| match info.trashed {
                 Some(since) if is_expired(since) => GarbageFate::Delete,
                 None if info.modified < before => GarbageFate::Trash(now),
                 _ => GarbageFate::Stay,
             })
     }
 
-    /// Deletes the trash without waiting for its quarantine. Objects that are reachable from `named`
+    /// Deletes the trash without waiting for its quarantine. Objects that are reachable from `roots`
     /// or were stored since `stored_since` are restored instead.
     ///
     /// `busy_since` is the start of the oldest running work. That work may have found objects which
@@ -245,7 +245,7 @@ impl ArtifactStore {
     /// As for [`ArtifactStore::collect`].
     pub fn purge(
         &self,
-        named: impl Iterator<Item = Digest>,
+        roots: impl Iterator<Item = Digest>,
         stored_since: SystemTime,
         busy_since: Option<SystemTime>,
     ) -> Result<PurgeStats, StoreError> {
@@ -255,7 +255,7 @@ impl ArtifactStore {
         } else {
             PURGE_MARGIN
         };
-        let purged = placement.collect(named, stored_since, |info| {
+        let purged = placement.collect(roots, stored_since, |info| {
             if info.trashed.is_none() {
                 return GarbageFate::Stay;
             }

@@ -111,8 +111,8 @@ impl ReferenceWalk<'_> {
         object: StoreObject,
         decode: fn(Digest, &[u8]) -> Result<T, String>,
     ) -> Result<Option<T>, BackendError> {
-        let found = self.placement.backend.get(&object.name())?;
-        Ok(found.and_then(|(_, file)| decode(object.digest(), &file).ok()))
+        let stored_object = self.placement.backend.get(&object.name())?;
+        Ok(stored_object.and_then(|(_, file)| decode(object.digest(), &file).ok()))
     }
 
     fn follow(&self, blob: Digest) -> Result<(), BackendError> {
@@ -150,11 +150,11 @@ impl ReferenceWalk<'_> {
 }
 
 impl Placement {
-    /// Marks what is reachable from `named` and from the manifests that `is_root` selects.
+    /// Marks what is reachable from `root_digests` and from the manifests that `is_root` selects.
     pub(super) fn mark(
         &self,
         marks: &mut MarkSet,
-        named: impl Iterator<Item = Digest>,
+        root_digests: impl Iterator<Item = Digest>,
         is_root: impl Fn(Digest, &ObjectInfo) -> bool,
     ) -> Result<(), BackendError> {
         let mut manifests = (!self.is_folder()).then(HashSet::new);
@@ -177,7 +177,7 @@ impl Placement {
             next: Mutex::default(),
             marks: Mutex::new(marks),
         };
-        walk.run(named.chain(roots))
+        walk.run(root_digests.chain(roots))
     }
 }
 
@@ -196,10 +196,10 @@ impl ArtifactStore {
         let mut objects = BTreeSet::new();
         for folder in [MANIFESTS, CHUNKS] {
             each_page(&*placement.backend, &format!("{folder}/"), |page| {
-                let listed = page
+                let listed_objects = page
                     .iter()
                     .filter_map(|info| StoreObject::from_name(&info.name));
-                objects.extend(listed.filter(|object| marks.has(*object)));
+                objects.extend(listed_objects.filter(|object| marks.has(*object)));
                 Ok(())
             })?;
         }

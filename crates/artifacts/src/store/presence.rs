@@ -47,23 +47,23 @@ impl KnownChunks {
     fn unknown(&self, epoch: &CollectionEpoch, chunks: &[Digest]) -> Vec<Digest> {
         let mut state = locked(&self.0);
         state.take_if(|(earlier, _)| earlier != epoch);
-        let (_, known) = state.get_or_insert_with(|| (epoch.clone(), HashSet::new()));
+        let (_, known_chunks) = state.get_or_insert_with(|| (epoch.clone(), HashSet::new()));
         let chunks = chunks.iter().copied();
         chunks
-            .filter(|chunk| !known.contains(&digest_key(*chunk)))
+            .filter(|chunk| !known_chunks.contains(&digest_key(*chunk)))
             .collect()
     }
 
     /// Remembers chunks that were seen after `epoch` was read.
     pub(super) fn insert(&self, epoch: &CollectionEpoch, chunks: impl Iterator<Item = Digest>) {
-        if let Some((current, known)) = &mut *locked(&self.0)
+        if let Some((current, known_chunks)) = &mut *locked(&self.0)
             && current == epoch
         {
             for chunk in chunks {
-                if known.len() >= KNOWN_MAX {
-                    known.clear();
+                if known_chunks.len() >= KNOWN_MAX {
+                    known_chunks.clear();
                 }
-                known.insert(digest_key(chunk));
+                known_chunks.insert(digest_key(chunk));
             }
         }
     }
@@ -107,15 +107,15 @@ impl Placement {
     /// chunks that it did not find, each with whether it may still exist.
     fn search_shard(
         &self,
-        wanted: &[Digest],
+        chunks: &[Digest],
         longest_page: &AtomicUsize,
         remember: impl Fn(&[Digest]),
     ) -> Result<Vec<(Digest, bool)>, BackendError> {
-        let mut left: BTreeMap<Digest, bool> = wanted.iter().map(|one| (*one, false)).collect();
+        let mut left: BTreeMap<Digest, bool> = chunks.iter().map(|one| (*one, false)).collect();
         let cost = || LOOKUPS_PER_PAGE + longest_page.load(Ordering::Relaxed) / LISTED_PER_LOOKUP;
-        let (mut pages, mut is_whole) = (0, wanted.len() >= cost());
+        let (mut pages, mut is_whole) = (0, chunks.len() >= cost());
         if is_whole {
-            let prefix = format!("{CHUNKS}/{:x}/", wanted[0].as_bytes()[0] >> 4);
+            let prefix = format!("{CHUNKS}/{:x}/", chunks[0].as_bytes()[0] >> 4);
             self.backend.list(&prefix, &mut |page| {
                 let mut stored = Vec::new();
                 for info in page.iter().filter(|info| info.size > 0) {
@@ -148,14 +148,15 @@ impl Placement {
     /// The chunks that the store lacks, in the given order.
     pub(super) fn missing(&self, chunks: &[Digest]) -> Result<Vec<Digest>, BackendError> {
         let Some(caches) = self.caches.as_ref().filter(|_| !chunks.is_empty()) else {
-            let found = chunks.iter().map(|chunk| match self.find_chunk(*chunk) {
-                Ok(found) => (!found).then_some(Ok(*chunk)),
+            let presence = chunks.iter().map(|chunk| match self.find_chunk(*chunk) {
+                Ok(presence) => (!presence).then_some(Ok(*chunk)),
                 Err(err) => Some(Err(err)),
             });
-            return found.flatten().collect();
+            return presence.flatten().collect();
         };
         let epoch = CollectionEpoch(self.backend.stat(COLLECTION)?.map(|info| info.version));
-        let remember = |seen: &[Digest]| caches.known.insert(&epoch, seen.iter().copied());
+        let remember =
+            |present_chunks: &[Digest]| caches.known.insert(&epoch, present_chunks.iter().copied());
         let mut unknown = caches.known.unknown(&epoch, chunks);
         unknown.sort_unstable_by_key(|chunk| *chunk.as_bytes());
         unknown.dedup();
@@ -221,13 +222,13 @@ impl ArtifactStore {
         // Another writer may store the whole blob meanwhile. Either its chunks are found below, or
         // its manifest has another version.
         let backend = self.backend();
-        let written = backend.stat(&StoreObject::Manifest(blob).name())?;
-        let lost = match (self.try_missing(&missing)?.pop(), written) {
+        let manifest_info = backend.stat(&StoreObject::Manifest(blob).name())?;
+        let lost = match (self.try_missing(&missing)?.pop(), manifest_info) {
             (None, Some(_)) => return Ok(()),
             (None, None) => return Err(self.missing_error(StoreObject::Manifest(blob))),
             (Some(lost), None) => lost,
-            (Some(lost), Some(written)) => {
-                backend.delete(&[(written.name, Some(written.version))])?;
+            (Some(lost), Some(manifest_info)) => {
+                backend.delete(&[(manifest_info.name, Some(manifest_info.version))])?;
                 lost
             }
         };

@@ -114,8 +114,9 @@ impl ArtifactStore {
         let room = cache.capacity() as usize / (2 * CHUNK_BYTES);
         let mut chunks = chunks.take(PARALLEL_REQUESTS.min(room)).peekable();
         if chunks.peek().is_some_and(|first| !cache.contains(*first)) {
-            let wanted: Vec<Digest> = chunks.filter(|chunk| !cache.contains(*chunk)).collect();
-            let _ = for_each_parallel(&wanted, |chunk| self.chunk(*chunk).map(drop));
+            let missing_chunks: Vec<Digest> =
+                chunks.filter(|chunk| !cache.contains(*chunk)).collect();
+            let _ = for_each_parallel(&missing_chunks, |chunk| self.chunk(*chunk).map(drop));
         }
     }
 
@@ -215,8 +216,9 @@ impl ArtifactStore {
             return Ok(fs::rename(self.object_path(object), placement.root.join(aside)).is_ok());
         }
         // A writer may have replaced it since it was read.
-        let found = placement.backend.get(&object.name())?;
-        let Some((info, file)) = found.filter(|(_, file)| object.verify(file).is_err()) else {
+        let stored_object = placement.backend.get(&object.name())?;
+        let Some((info, file)) = stored_object.filter(|(_, file)| object.verify(file).is_err())
+        else {
             return Ok(false);
         };
         placement

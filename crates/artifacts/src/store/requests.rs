@@ -47,12 +47,12 @@ impl ChunkQueue {
         let is_raw = |chunk: &QueuedChunk| matches!(chunk, QueuedChunk::Raw(_));
         let mut chunks: Vec<(Digest, QueuedChunk)> = self.chunks.into_iter().collect();
         if self.bytes > UNASKED_BYTES && chunks.iter().any(|(_, chunk)| is_raw(chunk)) {
-            let asked: Vec<Digest> = chunks.iter().map(|(digest, _)| *digest).collect();
-            let missing: HashSet<Digest> = placement.missing(&asked)?.into_iter().collect();
+            let digests: Vec<Digest> = chunks.iter().map(|(digest, _)| *digest).collect();
+            let missing: HashSet<Digest> = placement.missing(&digests)?.into_iter().collect();
             chunks.retain(|(digest, _)| missing.contains(digest));
         }
         let epoch = caches.known.epoch();
-        let written = map_on_threads(placement.threads(), &chunks, |(digest, chunk)| {
+        let write_results = map_on_threads(placement.threads(), &chunks, |(digest, chunk)| {
             let (file, condition) = match chunk {
                 QueuedChunk::Raw(raw) => (Bytes::from(chunk::encode(raw)), WriteCondition::Absent),
                 // Its sender does not learn whether it was new, so one request suffices.
@@ -73,8 +73,8 @@ impl ChunkQueue {
                 .insert(&epoch, chunks.iter().map(|(digest, _)| *digest));
         }
         Ok(BatchStats {
-            chunks: written.iter().flatten().count() as u64,
-            bytes: written.iter().flatten().sum(),
+            chunks: write_results.iter().flatten().count() as u64,
+            bytes: write_results.iter().flatten().sum(),
         })
     }
 }

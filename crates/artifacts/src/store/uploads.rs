@@ -35,8 +35,9 @@ impl ArtifactStore {
     /// The store cannot be read.
     pub fn try_is_uploaded_for(&self, tree: Digest, team: &str) -> Result<bool, StoreError> {
         let names = [Some(team), None].map(|team| upload_name(tree, team));
-        let found = map_on_threads(self.placement().threads(), &names, |name| self.exists(name))?;
-        Ok(found.contains(&true))
+        let presence =
+            map_on_threads(self.placement().threads(), &names, |name| self.exists(name))?;
+        Ok(presence.contains(&true))
     }
 }
 

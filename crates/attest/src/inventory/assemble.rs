@@ -135,13 +135,13 @@ impl Findings<'_, '_> {
     }
 
     fn release(&self, root: &str) -> OsRelease {
-        let found = OS_RELEASE
+        let os_release = OS_RELEASE
             .iter()
             .find_map(|path| match self.get(root, path)? {
                 FileFinding::Release(release) => Some(release.clone()),
                 _ => None,
             });
-        found.unwrap_or_else(|| OsRelease::read(""))
+        os_release.unwrap_or_else(|| OsRelease::read(""))
     }
 
     fn licensed(&self, root: &str, packages: &[DpkgPackage]) -> Vec<DpkgPackage> {

@@ -73,10 +73,10 @@ pub(super) fn npm_lock(text: &str) -> Parsed<Vec<FoundPackage>> {
     let packages = lock.packages;
     let packages = packages.ok_or("it has lockfileVersion 1; npm 7 or later converts it")?;
     let production = packages.iter().filter(|(_, package)| package.dev != true);
-    let found = production.filter_map(|(path, package)| {
+    let found_packages = production.filter_map(|(path, package)| {
         package.found(Ecosystem::Npm, Some(path.rsplit_once(NODE_MODULES)?.1))
     });
-    Ok(found.collect())
+    Ok(found_packages.collect())
 }
 
 pub(super) fn python(metadata: &str) -> Parsed<FoundPackage> {
@@ -103,10 +103,10 @@ pub(super) fn composer(text: &str) -> Parsed<Vec<FoundPackage>> {
         false => serde_json::from_str::<Installed>(text).map(|installed| installed.packages),
     };
     let packages = packages.map_err(|err| err.to_string())?;
-    let found = packages
+    let found_packages = packages
         .iter()
         .map(|one| one.found(Ecosystem::Composer, None));
-    Ok(found.flatten().collect())
+    Ok(found_packages.flatten().collect())
 }
 
 /// The crates that are not the workspace's own.
@@ -124,7 +124,7 @@ pub(super) fn cargo_lock(text: &str) -> Parsed<Vec<FoundPackage>> {
     }
     let lock = toml::from_str::<Lock>(text).map_err(|err| err.message().to_owned())?;
     let crates = lock.package.iter().filter(|one| one.source.is_some());
-    let found =
+    let found_packages =
         crates.filter_map(|one| FoundPackage::new(Ecosystem::Cargo, &one.name, &one.version));
-    Ok(found.collect())
+    Ok(found_packages.collect())
 }

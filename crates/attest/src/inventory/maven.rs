@@ -110,7 +110,7 @@ impl JarMetadata {
             let rest = stem.strip_prefix(prefix);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['-', '.', '_']))
         };
-        let known = KNOWN_GROUPS.iter().find(|(prefix, _)| has_prefix(prefix));
+        let known_group = KNOWN_GROUPS.iter().find(|(prefix, _)| has_prefix(prefix));
         let declared = [
             "Implementation-Vendor-Id",
             "Bundle-SymbolicName",
@@ -126,7 +126,7 @@ impl JarMetadata {
         let from_path = group_in_repository(path, name, version);
         let groups = [
             from_path.as_deref(),
-            known.map(|(_, group)| *group),
+            known_group.map(|(_, group)| *group),
             declared,
             Some(name),
         ];

@@ -41,23 +41,24 @@ pub(super) fn packages(file: &mut FileContent<'_>) -> Parsed<Vec<FoundPackage>> 
     };
     // A program runs without a valid section table, so its absence is no damage.
     let sections = sections.unwrap_or_default();
-    let named = |name: &str| sections.iter().find(|one| one.name == name.as_bytes());
-    let mut found = Vec::new();
-    if let Some(section) = named(".go.buildinfo") {
+    let find_section = |name: &str| sections.iter().find(|one| one.name == name.as_bytes());
+    let mut found_packages = Vec::new();
+    if let Some(section) = find_section(".go.buildinfo") {
         let info = file.part(section.offset, section.size.min(LIST_MAX))?;
         let texts = go_texts(file, &sections, &info);
         let (release, modules) = texts.ok_or("its Go build information is damaged")?;
-        found = go_modules(&release, &modules);
+        found_packages = go_modules(&release, &modules);
     }
-    if let Some(section) = named(".dep-v0") {
-        found.extend(audited_crates(&file.part(section.offset, section.size)?)?);
-    } else if let (Some(comment), Some(data)) = (named(".comment"), named(".rodata")) {
+    if let Some(section) = find_section(".dep-v0") {
+        found_packages.extend(audited_crates(&file.part(section.offset, section.size)?)?);
+    } else if let (Some(comment), Some(data)) = (find_section(".comment"), find_section(".rodata"))
+    {
         let compilers = file.part(comment.offset, comment.size.min(LIST_MAX))?;
         if memchr::memmem::find(&compilers, b"rustc version").is_some() {
-            found.extend(mentioned_crates(&file.part(data.offset, data.size)?));
+            found_packages.extend(mentioned_crates(&file.part(data.offset, data.size)?));
         }
     }
-    Ok(found)
+    Ok(found_packages)
 }
 
 fn sections<Elf: FileHeader<Endian = Endianness>>(
@@ -122,9 +123,9 @@ fn counted<'b>(bytes: &mut &'b [u8]) -> Option<&'b [u8]> {
     let len = number
         .iter()
         .rfold(0, |len, byte| (len << 7) | usize::from(byte & 0x7f));
-    let (taken, rest) = rest.split_at_checked(len)?;
+    let (head, rest) = rest.split_at_checked(len)?;
     *bytes = rest;
-    Some(taken)
+    Some(head)
 }
 
 fn go_modules(release: &str, modules: &str) -> Vec<FoundPackage> {
@@ -133,20 +134,20 @@ fn go_modules(release: &str, modules: &str) -> Vec<FoundPackage> {
         .split([' ', '-'])
         .next()
         .filter(|one| one.starts_with("go"));
-    let mut found: Vec<(&str, &str)> = Vec::from_iter(release.map(|one| ("stdlib", one)));
+    let mut module_versions: Vec<(&str, &str)> = Vec::from_iter(release.map(|one| ("stdlib", one)));
     for line in modules.lines() {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {
-            ["mod" | "dep", path, version, ..] => found.push((path, version)),
+            ["mod" | "dep", path, version, ..] => module_versions.push((path, version)),
             // A replacement by a local directory has no version, and the original stays listed.
             ["=>", path, version, ..] if version.starts_with('v') => {
-                found.pop();
-                found.push((path, version));
+                module_versions.pop();
+                module_versions.push((path, version));
             }
             _ => {}
         }
     }
-    let released = found
+    let released = module_versions
         .into_iter()
         .filter(|(_, version)| *version != "(devel)");
     released
@@ -175,9 +176,9 @@ fn audited_crates(packed: &[u8]) -> Parsed<Vec<FoundPackage>> {
     read.map_err(|err| damaged(err.to_string()))?;
     let list: List = serde_json::from_slice(&text).map_err(|err| damaged(err.to_string()))?;
     let linked = list.packages.iter().filter(|one| one.kind != "build");
-    let found =
+    let found_packages =
         linked.filter_map(|one| FoundPackage::new(Ecosystem::Cargo, &one.name, &one.version));
-    Ok(found.collect())
+    Ok(found_packages.collect())
 }
 
 /// The crates whose source files a program's panic messages name. Crates that cannot panic are missed.
@@ -189,7 +190,7 @@ fn mentioned_crates(data: &[u8]) -> Vec<FoundPackage> {
         let folder = parts.nth(1)?;
         parts.next().and_then(|_| std::str::from_utf8(folder).ok())
     });
-    let found = folders
+    let found_packages = folders
         .collect::<BTreeSet<&str>>()
         .into_iter()
         .filter_map(|folder| {
@@ -198,5 +199,5 @@ fn mentioned_crates(data: &[u8]) -> Vec<FoundPackage> {
             major.parse::<u64>().ok()?;
             FoundPackage::new(Ecosystem::Cargo, name, &folder[name.len() + 1..])
         });
-    found.collect()
+    found_packages.collect()
 }

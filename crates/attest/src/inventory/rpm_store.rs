@@ -66,10 +66,12 @@ struct Pages<'f> {
 
 impl<'f> Pages<'f> {
     fn new(file: &'f [u8], size: usize) -> Option<Pages<'f>> {
-        let taken = BTreeSet::new();
-        PAGE_BYTES
-            .contains(&size)
-            .then_some(Pages { file, size, taken })
+        let visited_pages = BTreeSet::new();
+        PAGE_BYTES.contains(&size).then_some(Pages {
+            file,
+            size,
+            taken: visited_pages,
+        })
     }
 
     fn take(&mut self, index: usize) -> Option<&'f [u8]> {

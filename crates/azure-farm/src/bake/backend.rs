@@ -153,15 +153,15 @@ impl VmBackend<'_> {
     ) -> Result<Option<BuiltLayer>, AttemptError> {
         loop {
             let name = self.snapshot_name("layer", key, self.generation)?;
-            let Some(found) = self.find_snapshot(name.as_str(), key).await? else {
+            let Some(snapshot) = self.find_snapshot(name.as_str(), key).await? else {
                 return Ok(None);
             };
             // The same record has the same address, under which the ledger knows a revocation.
-            let layer = self.layer_in(&name, key, found.origin.machine).await?;
-            if found.origin.layer == Some(layer.manifest)
+            let layer = self.layer_in(&name, key, snapshot.origin.machine).await?;
+            if snapshot.origin.layer == Some(layer.manifest)
                 && !self.is_revoked(layer.manifest).await?
             {
-                let is_usable = found.is_complete && self.renew_snapshot(name.as_str()).await?;
+                let is_usable = snapshot.is_complete && self.renew_snapshot(name.as_str()).await?;
                 return Ok(is_usable.then_some(layer));
             }
             self.generation += 1;

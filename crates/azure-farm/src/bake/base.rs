@@ -31,12 +31,16 @@ impl AzureBaker {
                 {
                     return Ok(base);
                 }
-                let named = bake.named_image(image, channel, "bake.from")?;
-                let base = named.image.layers.last().map(|top| layer_base(bake, *top));
+                let named_image = bake.named_image(image, channel, "bake.from")?;
+                let base = named_image
+                    .image
+                    .layers
+                    .last()
+                    .map(|top| layer_base(bake, *top));
                 base.transpose()?.flatten().ok_or_else(|| {
                     AttemptError::failed(format!(
                         "{} was not baked on Azure; remove `engine: azure-vm`",
-                        named.version
+                        named_image.version
                     ))
                 })
             }

@@ -153,18 +153,18 @@ impl VmBackend<'_> {
 
     /// The files that this step and the later ones need, as an archive.
     pub(super) fn archive(&self, index: usize) -> Result<Option<Vec<u8>>, AttemptError> {
-        let wanted = self.commit_files(index)?;
+        let selected_files = self.commit_files(index)?;
         let app_files = match self.bake.request.bake.steps.last().map(|step| &step.action) {
             Some(StepAction::App(app)) => self.bake.app_layer(app)?.files,
             _ => Vec::new(),
         };
         let exports = self.bake.request.stages.exports.range(index..);
-        if wanted.is_empty() && app_files.is_empty() && exports.clone().next().is_none() {
+        if selected_files.is_empty() && app_files.is_empty() && exports.clone().next().is_none() {
             return Ok(None);
         }
         let mut archive = tar::Builder::new(Vec::new());
         let mut left = FILES_MAX;
-        for (path, entry) in &wanted {
+        for (path, entry) in &selected_files {
             let mut header = tar::Header::new_gnu();
             // Files in a commit have no modification times.
             header.set_mtime(0);

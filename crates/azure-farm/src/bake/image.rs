@@ -61,18 +61,18 @@ impl VmBackend<'_> {
             self.vm.ensure_running(&source).await?;
             let script = script::generalize(self.base.os).to_owned();
             let name = format!("generalize-{evictions}");
-            let ended = self
+            let script_result = self
                 .vm
                 .run(&name, script, GENERALIZE, Vec::new(), |_, _| ());
-            let ended = match ended.await? {
+            let script_result = match script_result.await? {
                 ScriptResult::Ran { exit: 0, .. } if self.base.os == OsFamily::Linux => {
                     deprovision::wait(&self.vm).await?
                 }
                 // Only a successful deprovisioning powers the VM off.
                 ScriptResult::Off if self.base.os == OsFamily::Linux => return Ok(()),
-                ended => ended,
+                script_result => script_result,
             };
-            match ended {
+            match script_result {
                 ScriptResult::Ran { exit: 0, .. } => return Ok(()),
                 ScriptResult::Gone if evictions < EVICTIONS_MAX => {
                     evictions += 1;
@@ -98,16 +98,16 @@ impl VmBackend<'_> {
 
     async fn size(&self, name: &ArmName) -> Result<u64, AttemptError> {
         let call = snapshots::get(&self.baker.scope, name);
-        let found = self
+        let snapshot = self
             .baker
             .ask
             .get_optional("read the disk snapshot", call)
             .await?;
-        let found = found.unwrap_or_default();
-        let bytes = found
+        let snapshot = snapshot.unwrap_or_default();
+        let bytes = snapshot
             .pointer("/properties/diskSizeBytes")
             .and_then(Value::as_u64);
-        let gib = found
+        let gib = snapshot
             .pointer("/properties/diskSizeGB")
             .and_then(Value::as_u64);
         Ok(bytes

@@ -84,12 +84,12 @@ pub(crate) struct RetainedCommands(Arc<Mutex<Vec<ArmName>>>);
 impl RetainedCommands {
     /// Adds a name. Returns the commands that must be deleted first to make room for it.
     fn add(&self, name: ArmName) -> Vec<ArmName> {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let old = match kept.len() >= KEPT_MAX {
-            true => std::mem::take(&mut *kept),
+        let mut commands = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let old = match commands.len() >= KEPT_MAX {
+            true => std::mem::take(&mut *commands),
             false => Vec::new(),
         };
-        kept.push(name);
+        commands.push(name);
         old
     }
 }
@@ -157,11 +157,11 @@ impl AzureBaker {
     /// Azure's description of a snapshot or disk; null if it does not exist.
     pub(crate) async fn describe_snapshot(&self, copy: &AzureDisk) -> Result<Value, AttemptError> {
         let call = traits::get(&copy.snapshot);
-        let found = self
+        let snapshot = self
             .ask
             .get_optional("read the disk snapshot", call)
             .await?;
-        Ok(found.unwrap_or_default())
+        Ok(snapshot.unwrap_or_default())
     }
 
     /// Cleans up resources abandoned by earlier attempts of the task.
@@ -192,11 +192,11 @@ impl AzureBaker {
     async fn delete_commands(&self, machine: &ArmName, scripts: &[ArmName]) {
         for name in scripts {
             let call = commands::delete(&self.scope, machine, name);
-            let gone = match call {
+            let delete_result = match call {
                 Ok(call) => self.ask.0.run(&call, SHORT).await.map(drop),
                 Err(_) => continue,
             };
-            if let Err(error) = gone {
+            if let Err(error) = delete_result {
                 warn!(%machine, script = %name, error = %chain(error.problem()), "Failed to delete a finished Run Command.");
             }
         }
@@ -220,7 +220,7 @@ impl AzureBaker {
     /// VM's disk is snapshotted.
     pub(crate) async fn run_script(
         &self,
-        (machine, kept): (&ArmName, &RetainedCommands),
+        (machine, retained_commands): (&ArmName, &RetainedCommands),
         name: &str,
         text: String,
         limit: Duration,
@@ -238,7 +238,7 @@ impl AzureBaker {
         };
         let command = ArmName::new(format!("{name}-{machine}"));
         let command = command.map_err(|problem| attempt_error("name the Run Command", &problem))?;
-        self.delete_commands(machine, &kept.add(command.clone()))
+        self.delete_commands(machine, &retained_commands.add(command.clone()))
             .await;
         let look = || commands::get(scope, machine, &command);
         let call = commands::run(scope, machine, &command, &script);
@@ -248,9 +248,9 @@ impl AzureBaker {
         let began = clock.monotonic();
         if let Err(error) = self.ask.0.run(&call, SHORT).await {
             // The response may have been lost, so look the script up by name.
-            let found = self.ask.get_optional("look up the script", look());
-            let may_run = found.await?.is_some_and(|found| {
-                let state = ScriptExecution::of(&found);
+            let command_state = self.ask.get_optional("look up the script", look());
+            let may_run = command_state.await?.is_some_and(|command_state| {
+                let state = ScriptExecution::of(&command_state);
                 !matches!(error, OperationError::Failed { .. })
                     || !matches!(
                         state,
@@ -281,14 +281,14 @@ impl AzureBaker {
                 interruption = self.interruption(machine).await?;
                 power_due = clock.monotonic() + POWER_LOOK;
             }
-            let found = self
+            let command_state = self
                 .ask
                 .get_optional("check the script's progress", look())
                 .await?;
-            let Some(found) = found else {
+            let Some(command_state) = command_state else {
                 return Ok(ScriptResult::Gone);
             };
-            match ScriptExecution::of(&found) {
+            match ScriptExecution::of(&command_state) {
                 ScriptExecution::Ended {
                     exit,
                     output,
@@ -407,12 +407,12 @@ impl<'a> BuilderVm<'a> {
             parts,
             ..CleanupRecord::default()
         };
-        let written = self
+        let write_result = self
             .bakes
             .cleanup_log
             .record_intent(&cleanup_record_name(self.attempt), &debt)
             .await;
-        written
+        write_result
             .map_err(|err| AttemptError::errored(format!("write the Azure cleanup record: {err}")))
     }
 
@@ -487,7 +487,7 @@ impl<'a> BuilderVm<'a> {
             BootSource::Image(_) => ImageTraits::default(),
             BootSource::Copy(copy) => ImageTraits::of(&self.bakes.describe_snapshot(copy).await?),
         };
-        let wanted = self.bakes.for_image(&source).options;
+        let bake_options = self.bakes.for_image(&source).options;
         let image = match from {
             BootSource::Image(image) => match image.clone() {
                 AzureImageId::Id(id) => VmImage::Id(id),
@@ -515,7 +515,8 @@ impl<'a> BuilderVm<'a> {
         for (size, spot) in self.builder_spec.candidates() {
             let plan = self.plan(&name, &size, spot, image.clone());
             let call = plan.put(&self.bakes.scope, &name);
-            let call = call.map(|call| options::machine(call, &wanted.vm, wanted.plan.as_ref()));
+            let call = call
+                .map(|call| options::machine(call, &bake_options.vm, bake_options.plan.as_ref()));
             let call = call.map_err(|problem| attempt_error("create a VM", &problem))?;
             self.log_line(format!(
                 "create a VM of size {size}{}",
@@ -578,10 +579,10 @@ impl<'a> BuilderVm<'a> {
             "tags": {RUN: self.run_tag()},
             "properties": {"creationData": {"createOption": "Copy", "sourceResourceId": copy.snapshot}},
         });
-        if let Some(wanted) = self.builder_spec.disk_gb {
+        if let Some(disk_gb) = self.builder_spec.disk_gb {
             // A disk cannot be smaller than its source.
             body["properties"]["diskSizeGB"] =
-                json!(source.size_gb.unwrap_or(0).max(wanted.into()));
+                json!(source.size_gb.unwrap_or(0).max(disk_gb.into()));
         }
         let model = read(body);
         let call = model.and_then(|model| disks::put(&self.bakes.scope, &name, model));
@@ -715,10 +716,10 @@ impl<'a> BuilderVm<'a> {
         let disk = disk.map_err(|problem| attempt_error("name the Run Command", &problem))?;
         let disk = scope.compute("disks", &disk);
         let call = snapshots::of_disk(scope, name, &self.bakes.region, &disk, tags, kind);
-        let wanted = &self.bakes.options;
+        let bake_options = &self.bakes.options;
         let call = call.map(|call| {
-            options::disk(call, &wanted.vm).edit_json(|body| {
-                if let Some(plan) = &wanted.plan {
+            options::disk(call, &bake_options.vm).edit_json(|body| {
+                if let Some(plan) = &bake_options.plan {
                     body["properties"]["purchasePlan"] = json!(plan);
                 }
             })

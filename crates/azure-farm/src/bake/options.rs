@@ -178,8 +178,8 @@ impl AzureBaker {
         request: &BakeRequest,
         base: &ImageTraits,
     ) -> Result<(), AttemptError> {
-        let listed = request.publish.regions.iter();
-        let mut regions: Vec<String> = listed
+        let publish_regions = request.publish.regions.iter();
+        let mut regions: Vec<String> = publish_regions
             .map(|region| normalize_region(region.as_str()))
             .collect();
         if regions.is_empty() {

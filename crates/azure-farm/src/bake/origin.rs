@@ -46,11 +46,11 @@ impl AzureBaker {
             ..CleanupRecord::default()
         };
         let _made = self.cleanup_guard(attempt);
-        let written = self
+        let write_result = self
             .cleanup_log
             .record_intent(&cleanup_record_name(attempt), &debt)
             .await;
-        written.map_err(|err| {
+        write_result.map_err(|err| {
             AttemptError::errored(format!("write the Azure cleanup record: {err}"))
         })?;
         self.read_disk(attempt, &name, (&image.image, source), to)

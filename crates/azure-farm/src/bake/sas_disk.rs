@@ -67,14 +67,14 @@ impl DiskBytes for SasDisk {
         if end.is_none_or(|end| end > self.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let mut done = 0;
-        while done < into.len() {
-            let place = at + done as u64;
+        let mut bytes_filled = 0;
+        while bytes_filled < into.len() {
+            let place = at + bytes_filled as u64;
             let block = self.block(place / BLOCK)?;
             let from = usize::try_from(place % BLOCK).map_err(io::Error::other)?;
-            let some = (block.len() - from).min(into.len() - done);
-            into[done..done + some].copy_from_slice(&block[from..from + some]);
-            done += some;
+            let some = (block.len() - from).min(into.len() - bytes_filled);
+            into[bytes_filled..bytes_filled + some].copy_from_slice(&block[from..from + some]);
+            bytes_filled += some;
         }
         Ok(())
     }

@@ -116,8 +116,11 @@ impl VmBackend<'_> {
         snapshot: &str,
     ) -> Result<bool, AttemptError> {
         let name = snapshot.rsplit('/').next().unwrap_or_default();
-        let found = self.find_snapshot(name, key).await?;
-        Ok(found.is_some_and(|found| found.is_complete) && self.renew_snapshot(name).await?)
+        let existing_snapshot = self.find_snapshot(name, key).await?;
+        Ok(
+            existing_snapshot.is_some_and(|existing_snapshot| existing_snapshot.is_complete)
+                && self.renew_snapshot(name).await?,
+        )
     }
 
     /// Snapshots the VM's disk. The snapshot is retained for as long as bakes use it.

@@ -43,10 +43,10 @@ impl VmBackend<'_> {
             let log = &self.bake.attempt.log;
             let hear = |stream, line: &str| log.line(label.number, stream, line.as_bytes());
             let secrets = self.secrets(action)?;
-            let ended = self
+            let script_result = self
                 .vm
                 .run(&name, text.clone(), limit.duration(), secrets, hear);
-            let why = match ended.await? {
+            let why = match script_result.await? {
                 ScriptResult::Ran {
                     exit,
                     output,
@@ -100,22 +100,22 @@ impl VmBackend<'_> {
     }
 
     fn secrets(&self, action: &StepAction) -> Result<Vec<(String, Secret<String>)>, AttemptError> {
-        let wanted = action.secrets().iter().map(|wanted| {
-            let found = self.bake.attempt.secrets.0.get(wanted.name.as_str());
-            let found = found.ok_or_else(|| {
-                let name = wanted.name.as_str();
+        let secret_uses = action.secrets().iter().map(|secret_uses| {
+            let secret_value = self.bake.attempt.secrets.0.get(secret_uses.name.as_str());
+            let secret_value = secret_value.ok_or_else(|| {
+                let name = secret_uses.name.as_str();
                 if let Some(advice) = self.bake.attempt.pull_request_secret_advice(name) {
                     let reason = format!("the step needs the secret {name}: {advice}");
                     return AttemptError::failed(reason);
                 }
                 AttemptError::failed(format!(
                     "the team has no secret `{}` for this run; set it: oast secret set {}",
-                    wanted.name, wanted.name
+                    secret_uses.name, secret_uses.name
                 ))
             })?;
-            let name = script::parameter(&wanted.delivery);
-            Ok((name, Secret::new(found.clone())))
+            let name = script::parameter(&secret_uses.delivery);
+            Ok((name, Secret::new(secret_value.clone())))
         });
-        wanted.collect()
+        secret_uses.collect()
     }
 }

@@ -15,16 +15,16 @@ pub(super) struct OutputTail {
 impl OutputTail {
     /// The lines that are new since the last poll.
     pub(super) fn take(&mut self, now: &str) -> Vec<String> {
-        let known = (0..=now.len().min(self.seen.len()))
+        let overlap = (0..=now.len().min(self.seen.len()))
             .rev()
             .find(|length| now.is_char_boundary(*length) && self.seen.ends_with(&now[..*length]))
             .unwrap_or(0);
         let mut lines = Vec::new();
-        if known == 0 && !self.seen.is_empty() && !now.is_empty() {
+        if overlap == 0 && !self.seen.is_empty() && !now.is_empty() {
             self.open.clear();
             lines.push(MISSED.to_owned());
         }
-        self.open.push_str(&now[known..]);
+        self.open.push_str(&now[overlap..]);
         now.clone_into(&mut self.seen);
         let whole = self.open.rfind('\n').map_or(0, |end| end + 1);
         let rest = self.open.split_off(whole);

@@ -139,8 +139,10 @@ impl AssumptionCheck<'_> {
     }
 
     async fn write(&self, call: &ArmCall) -> Result<(), AzureError> {
-        let written = self.azure.run(call, TIMEOUT).await;
-        written.map(drop).map_err(|error| error.problem().clone())
+        let write_result = self.azure.run(call, TIMEOUT).await;
+        write_result
+            .map(drop)
+            .map_err(|error| error.problem().clone())
     }
 }
 

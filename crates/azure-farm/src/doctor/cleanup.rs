@@ -60,11 +60,11 @@ impl CheckCleanup {
         let (mut empty, mut failures) = (0, Vec::new());
         for _ in 0..PASSES_MAX {
             failures.clear();
-            let found = self.find().await.unwrap_or_else(|problem| {
+            let leftovers = self.find().await.unwrap_or_else(|problem| {
                 failures.push((self.scope.path(), problem));
                 Vec::new()
             });
-            empty = if found.is_empty() && failures.is_empty() {
+            empty = if leftovers.is_empty() && failures.is_empty() {
                 empty + 1
             } else {
                 0
@@ -77,7 +77,7 @@ impl CheckCleanup {
                     None,
                 );
             }
-            for target in found {
+            for target in leftovers {
                 let (id, query) = target.split_once('?').unwrap_or((&target, ""));
                 if let Err(problem) = self.delete(id, query).await {
                     failures.push((id.to_owned(), problem));
@@ -121,7 +121,7 @@ impl CheckCleanup {
     /// The request targets of the resources that exist, dependents first.
     async fn find(&self) -> Result<Vec<String>, AzureError> {
         let scope = &self.scope;
-        let mut found = Vec::new();
+        let mut leftovers = Vec::new();
         for list in [
             machines::list(scope)?,
             sets::list(scope)?,
@@ -141,7 +141,7 @@ impl CheckCleanup {
                 listed => listed?,
             };
             let names = all.iter().filter_map(|resource| resource["name"].as_str());
-            found.extend(
+            leftovers.extend(
                 names
                     .filter(|name| self.owns(name))
                     .map(|name| format!("{path}/{name}?{query}")),
@@ -156,11 +156,11 @@ impl CheckCleanup {
                 .iter()
                 .filter_map(|version| version["name"].as_str())
             {
-                found.push(definition.delete_version(&ArmName::new(name)?)?.target);
+                leftovers.push(definition.delete_version(&ArmName::new(name)?)?.target);
             }
-            found.push(definition.delete()?.target);
+            leftovers.push(definition.delete()?.target);
         }
-        Ok(found)
+        Ok(leftovers)
     }
 
     async fn delete(&self, id: &str, query: &str) -> Result<(), AzureError> {

@@ -300,8 +300,9 @@ impl CreateCheck {
     /// list its permissions.
     async fn may_clean_up(&self, azure: &AzureClient) -> Result<bool, SettingsError> {
         let (scope, _) = self.settings.gallery()?;
-        let listed = azure.list(&groups::permissions(&scope), WITHIN).await.ok();
-        Ok(listed.is_none_or(|permissions| groups::allows(&permissions, DELETE_DEFINITION)))
+        let granted_permissions = azure.list(&groups::permissions(&scope), WITHIN).await.ok();
+        Ok(granted_permissions
+            .is_none_or(|permissions| groups::allows(&permissions, DELETE_DEFINITION)))
     }
 
     fn name(&self, part: &str) -> String {
@@ -313,18 +314,24 @@ impl CreateCheck {
 fn bake_of(pipeline: Option<&Pipeline>) -> BakeSpec {
     let own = pipeline::parse("doctor", PIPELINE).into_result();
     let mut bake = own.expect("the built-in pipeline is valid").bake;
-    let Some(Pipeline { bake: given, .. }) = pipeline else {
+    let Some(Pipeline {
+        bake: pipeline_bake,
+        ..
+    }) = pipeline
+    else {
         return bake;
     };
-    bake.azure.vm = given.azure.vm.clone();
-    if let (BaseImage::Azure(base), BakeEngine::AzureVm) = (&given.from, given.engine) {
+    bake.azure.vm = pipeline_bake.azure.vm.clone();
+    if let (BaseImage::Azure(base), BakeEngine::AzureVm) =
+        (&pipeline_bake.from, pipeline_bake.engine)
+    {
         if let (OsFamily::Windows, StepAction::Copy(copy)) = (base.os, &mut bake.steps[0].action) {
             r"C:\oast-doctor\check".clone_into(&mut copy.to);
         }
         return BakeSpec {
             steps: bake.steps,
             packer: None,
-            ..given.clone()
+            ..pipeline_bake.clone()
         };
     }
     bake
@@ -336,10 +343,12 @@ fn shared_security_type(
     sets: &mut Vec<(String, AzureInstances)>,
     skipped: &mut Vec<String>,
 ) -> Option<String> {
-    let named = |instances: &AzureInstances| instances.options.vm.security_type.clone();
-    let first = sets.iter().find_map(|(_, instances)| named(instances))?;
+    let security_type_of = |instances: &AzureInstances| instances.options.vm.security_type.clone();
+    let first = sets
+        .iter()
+        .find_map(|(_, instances)| security_type_of(instances))?;
     sets.retain(|(label, instances)| {
-        let fits = named(instances).is_none_or(|kind| kind == first);
+        let fits = security_type_of(instances).is_none_or(|kind| kind == first);
         if !fits {
             skipped.push(format!(
                 "{label} cannot boot a {first} image: check it in a separate run"

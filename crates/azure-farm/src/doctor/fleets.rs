@@ -48,10 +48,15 @@ pub async fn examine_fleets(
     Ok(all)
 }
 
-pub(super) fn convert(name: &str, found: FleetFinding) -> PreflightFinding {
-    let outcome = match found.blocks {
+pub(super) fn convert(name: &str, fleet_finding: FleetFinding) -> PreflightFinding {
+    let outcome = match fleet_finding.blocks {
         true => PreflightOutcome::Failed,
         false => PreflightOutcome::Limited,
     };
-    finding(name, outcome, found.problem, Some(&found.fix))
+    finding(
+        name,
+        outcome,
+        fleet_finding.problem,
+        Some(&fleet_finding.fix),
+    )
 }

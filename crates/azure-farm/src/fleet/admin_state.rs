@@ -51,16 +51,16 @@ impl SetTags {
         current
     }
 
-    /// Adds to `wanted` the current pools that the fleet does not manage. A fleet that lists no
+    /// Adds to `desired_pools` the current pools that the fleet does not manage. A fleet that lists no
     /// Application Gateway pool leaves those of its instances alone.
     pub(super) fn with_unmanaged(
         &self,
-        wanted: &[String],
+        desired_pools: &[String],
         mut current: Vec<String>,
     ) -> Vec<String> {
         let manages_gateways = self.pools().iter().any(|pool| pools::is_gateway(pool));
         current.retain(|pool| !manages_gateways && pools::is_gateway(pool));
-        [wanted, &current].concat()
+        [desired_pools, &current].concat()
     }
 
     pub(super) fn drains_by_admin_state(&self) -> bool {
@@ -72,20 +72,21 @@ impl ProviderInner {
     /// Whether the instances of a set are to drain by admin state.
     pub(super) async fn uses_admin_state(
         &self,
-        wanted: &DesiredSet,
-        known: Option<&ObservedSet>,
+        desired_set: &DesiredSet,
+        observed_set: Option<&ObservedSet>,
     ) -> bool {
-        if let Some(chosen) = wanted.options.drain_by_admin_state {
+        if let Some(chosen) = desired_set.options.drain_by_admin_state {
             return chosen;
         }
-        let mut balancers = wanted.record.pools();
+        let mut balancers = desired_set.record.pools();
         balancers.retain(|pool| !pools::is_gateway(pool));
         let answers = join_all(balancers.iter().map(|pool| self.can_set_admin_state(pool))).await;
         if answers.is_empty() || answers.contains(&Some(false)) {
             return false;
         }
         // A failed read must not change how a rollout in progress drains.
-        !answers.contains(&None) || known.is_some_and(|set| set.record.drains_by_admin_state())
+        !answers.contains(&None)
+            || observed_set.is_some_and(|set| set.record.drains_by_admin_state())
     }
 
     /// `None` if Azure does not answer.
@@ -130,7 +131,7 @@ impl ProviderInner {
         let Some(member) = member else {
             return Ok(true);
         };
-        let mut listed = true;
+        let mut is_listed = true;
         for pool in set
             .record
             .pools_while_draining(set.record.pools(), Duration::ZERO)
@@ -141,16 +142,16 @@ impl ProviderInner {
                 .or_default()
                 .clone();
             let write = |changes| self.write_pool(&pool, &doing, changes);
-            let written = writer
+            let write_result = writer
                 .write((member.clone(), down), self.clock.sleep(GATHER), write)
                 .await;
-            listed &= written.ok_or_else(|| ProviderError {
+            is_listed &= write_result.ok_or_else(|| ProviderError {
                 kind: ErrorKind::Transient,
                 doing,
                 reason: "the write was interrupted".to_owned(),
             })??;
         }
-        Ok(listed)
+        Ok(is_listed)
     }
 
     /// Clears `Down` once a member is back in its pools, in case Azure has remembered the state.
@@ -181,18 +182,18 @@ impl ProviderInner {
         let write = async {
             let body = self.azure.read(&pools::get(pool), CALL).await?;
             if let Some(call) = pools::set_admin_states(pool, body.clone(), &states) {
-                let done = self.azure.run(&call, CALL).await;
-                done.map_err(|error| error.problem().clone())?;
+                let result = self.azure.run(&call, CALL).await;
+                result.map_err(|error| error.problem().clone())?;
             }
             Ok(body)
         };
-        let written = write
+        let write_result = write
             .await
             .map_err(|problem| retry_later(provider_error(doing, &problem)));
         for (caller, (member, _)) in callers.into_iter().zip(&states) {
-            let listed = written.as_ref().map(|pool| pools::lists(pool, member));
+            let is_listed = write_result.as_ref().map(|pool| pools::lists(pool, member));
             // The caller may have been cancelled and then needs no response.
-            let _ = caller.send(listed.map_err(Clone::clone));
+            let _ = caller.send(is_listed.map_err(Clone::clone));
         }
     }
 }

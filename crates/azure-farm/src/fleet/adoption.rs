@@ -219,18 +219,21 @@ impl SetAdopter {
         spec: &SetSpec,
         count: u32,
     ) -> Result<AdoptionPlan, AdoptionError> {
-        let wanted = DesiredSet::of(spec).map_err(|error| AdoptionError::Refused(error.reason))?;
+        let desired_set =
+            DesiredSet::of(spec).map_err(|error| AdoptionError::Refused(error.reason))?;
         let set = self.read(set).await?;
         let mut plan = AdoptionPlan {
             scale_set: text(&set.body, "/id").to_owned(),
             ..Default::default()
         };
         let team = spec.tags.get("team").cloned().unwrap_or_default();
-        if let Some(known) = ObservedSet::of(&set.body) {
-            if known.adopted_as() != Some(&spec.name) || known.tags.get(TEAM) != Some(&team) {
+        if let Some(observed_set) = ObservedSet::of(&set.body) {
+            if observed_set.adopted_as() != Some(&spec.name)
+                || observed_set.tags.get(TEAM) != Some(&team)
+            {
                 plan.blockers.push(format!(
                     "fleet {} manages the set: release it first",
-                    known.record.fleet
+                    observed_set.record.fleet
                 ));
             }
             return Ok(plan);
@@ -257,7 +260,7 @@ impl SetAdopter {
             (ADOPTED_AS.to_owned(), spec.name.clone()),
             (TEAM.to_owned(), team),
         ]);
-        wanted.record.write(&mut record, &Default::default());
+        desired_set.record.write(&mut record, &Default::default());
         if set.is_uniform() {
             let numbers = set.instances.iter().map(|one| text(one, "/instanceId"));
             plan.blockers
@@ -349,14 +352,16 @@ impl ObservedSet {
 pub(super) async fn update_record(
     inner: &ProviderInner,
     set: &ObservedSet,
-    wanted: &DesiredSet,
+    desired_set: &DesiredSet,
 ) -> ProviderResult<()> {
     let failed =
         |problem: &AzureError| provider_error(format!("update scale set {}", set.name), problem);
     let mut all = set.tags.clone();
-    wanted.record.write(&mut all, &set.record.ended);
+    desired_set.record.write(&mut all, &set.record.ended);
     let read = sets::get(&inner.scope, &set.name).map_err(|problem| failed(&problem))?;
     let call = tags::replace(&read, &all).if_match(&*set.etag);
-    let written = inner.azure.run(&call, CALL).await;
-    written.map(drop).map_err(|error| failed(error.problem()))
+    let write_result = inner.azure.run(&call, CALL).await;
+    write_result
+        .map(drop)
+        .map_err(|error| failed(error.problem()))
 }

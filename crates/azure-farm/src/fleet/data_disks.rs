@@ -38,31 +38,31 @@ impl InstanceDisks<'_> {
     /// The data disks in the body of a new VM, once all persistent ones are free for it.
     pub(super) async fn for_new_machine(&self, machine: &ArmName) -> ProviderResult<Vec<Value>> {
         let fleet = &self.options.fleet;
-        let (mut listed, mut holder) = (Vec::new(), None);
+        let (mut attachments, mut holder) = (Vec::new(), None);
         for disk in &fleet.data_disks {
             if !disk.is_persistent() {
                 let mut empty = options::empty_disk(disk, &fleet.vm);
                 empty["deleteOption"] = json!("Delete");
-                listed.push(empty);
+                attachments.push(empty);
                 continue;
             }
-            let found = self.find(disk).await?;
-            match found["properties"]["provisioningState"].as_str() {
-                Some("Succeeded") => listed.push(attachment(disk, &found)),
+            let disk_resource = self.find(disk).await?;
+            match disk_resource["properties"]["provisioningState"].as_str() {
+                Some("Succeeded") => attachments.push(attachment(disk, &disk_resource)),
                 None | Some("Failed") => self.start_operation(self.create(disk)).await?,
                 Some(_) => {}
             }
-            let owner = found["managedBy"]
+            let owner = disk_resource["managedBy"]
                 .as_str()
                 .and_then(|id| id.rsplit('/').next());
             let other = owner.filter(|owner| !owner.eq_ignore_ascii_case(machine.as_str()));
             holder = other.map(str::to_owned).or(holder);
         }
-        if listed.len() < fleet.data_disks.len() {
+        if attachments.len() < fleet.data_disks.len() {
             return Err(self.error(RETRY, "a disk is being created".to_owned()));
         }
         let Some(holder) = holder else {
-            return Ok(listed);
+            return Ok(attachments);
         };
         let is_holder = |old: &&FleetMachine| old.name.as_str().eq_ignore_ascii_case(&holder);
         if let Some(old) = self.set.machines_of(self.slot).find(is_holder) {
@@ -76,9 +76,9 @@ impl InstanceDisks<'_> {
         let mut detached = Vec::new();
         for disk in &self.options.fleet.data_disks {
             if disk.is_persistent() {
-                let found = self.find(disk).await?;
-                if !found.is_null() && found["managedBy"].is_null() {
-                    detached.push(attachment(disk, &found));
+                let disk_resource = self.find(disk).await?;
+                if !disk_resource.is_null() && disk_resource["managedBy"].is_null() {
+                    detached.push(attachment(disk, &disk_resource));
                 }
             }
         }
@@ -133,14 +133,14 @@ impl InstanceDisks<'_> {
 
     /// A persistent disk; null if it does not exist.
     async fn find(&self, disk: &DataDiskOptions) -> ProviderResult<Value> {
-        let found = self
+        let disk_resource = self
             .read(
                 self.name(disk)
                     .and_then(|name| disks::get(&self.inner.scope, &name)),
             )
             .await?;
-        if self.inner.owner.is_foreign(&found) {
-            let name = &found["name"];
+        if self.inner.owner.is_foreign(&disk_resource) {
+            let name = &disk_resource["name"];
             let reason = format!(
                 "the disk {name} belongs to another farm: rename the set, or remove the disk's tag \
                  `{FARM}` if that farm is gone"
@@ -148,12 +148,12 @@ impl InstanceDisks<'_> {
             return Err(self.error(ErrorKind::Permanent, reason));
         }
         // Disks outlive their fleet, whose name another team may take.
-        if !found.is_null() && found["tags"][TEAM_TAG] != *self.options.team {
-            let (name, team) = (&found["name"], &self.options.team);
+        if !disk_resource.is_null() && disk_resource["tags"][TEAM_TAG] != *self.options.team {
+            let (name, team) = (&disk_resource["name"], &self.options.team);
             let reason = format!("the disk {name} lacks the tag {TEAM_TAG}={team}: rename the set");
             return Err(self.error(ErrorKind::Permanent, reason));
         }
-        Ok(found)
+        Ok(disk_resource)
     }
 
     fn create(&self, disk: &DataDiskOptions) -> Result<ArmCall, AzureError> {
@@ -214,6 +214,6 @@ impl InstanceDisks<'_> {
     }
 }
 
-fn attachment(disk: &DataDiskOptions, found: &Value) -> Value {
-    options::attached_disk(disk, found["id"].as_str().unwrap_or_default())
+fn attachment(disk: &DataDiskOptions, disk_resource: &Value) -> Value {
+    options::attached_disk(disk, disk_resource["id"].as_str().unwrap_or_default())
 }

@@ -90,7 +90,7 @@ impl FleetRouter {
             let Some(region) = set.region.as_ref().map(|region| region.as_str()) else {
                 continue;
             };
-            let found = match self.find_set(&cloud_set(fleet, set), azure.adopt).await {
+            let found_set = match self.find_set(&cloud_set(fleet, set), azure.adopt).await {
                 Ok(None) if azure.adopt => {
                     let problem = format!(
                         "set {} was not checked, because it is not adopted",
@@ -99,7 +99,7 @@ impl FleetRouter {
                     findings.push(FleetFinding::warning(problem, "run `oast fleet adopt`"));
                     continue;
                 }
-                Ok(found) => found,
+                Ok(found_set) => found_set,
                 Err(error) => {
                     let problem = format!("set {} was not checked ({error})", set.name);
                     findings.push(FleetFinding::warning(problem, "run `oast doctor --azure`"));
@@ -107,9 +107,9 @@ impl FleetRouter {
                 }
             };
             let declared = azure.options.network_security_group.as_deref();
-            let group = found
+            let group = found_set
                 .as_ref()
-                .map_or(declared, |found| found.set.security_group(declared));
+                .map_or(declared, |found_set| found_set.set.security_group(declared));
             // An adopted Uniform set keeps its model.
             let keeps = azure.adopt && azure.orchestration == OrchestrationMode::Uniform;
             if let (None, Some(group), false) = (declared, group, keeps) {
@@ -134,12 +134,14 @@ impl FleetRouter {
                 daemon: daemon_use(fleet),
             };
             findings.extend(checks.inbound(&network).await);
-            needs(home, &network, found.as_ref(), &mut needed);
+            needs(home, &network, found_set.as_ref(), &mut needed);
             let demand = demands.entry(region).or_default();
             // Hooks and jobs run in the region of the first set.
             demand.runs_commands |= runs_commands(fleet) && set.name == fleet.sets[0].name;
             demand.wanted += u64::from(set.count);
-            demand.existing += found.as_ref().map_or(0, |found| found.instances as u64);
+            demand.existing += found_set
+                .as_ref()
+                .map_or(0, |found_set| found_set.instances as u64);
         }
         // An adopted Uniform set keeps its own identity.
         if !(azure.adopt && azure.orchestration == OrchestrationMode::Uniform) {
@@ -214,16 +216,16 @@ fn daemon_use(fleet: &FleetSpec) -> DaemonUse {
 fn needs(
     home: &ProviderInner,
     network: &SetNetwork<'_>,
-    found: Option<&FoundSet<'_>>,
+    found_set: Option<&FoundSet<'_>>,
     needed: &mut NeededAccess,
 ) {
     let (azure, scope) = (
         network.azure,
-        &found.map_or(home, |found| found.inner).scope,
+        &found_set.map_or(home, |found_set| found_set.inner).scope,
     );
-    let set = found.map_or_else(
+    let set = found_set.map_or_else(
         || scope.path(),
-        |found| scope.compute("virtualMachineScaleSets", &found.set.name),
+        |found_set| scope.compute("virtualMachineScaleSets", &found_set.set.name),
     );
     let group_key = "`azure.group` or `azure.adopt_groups` of the workers";
     needed.add(group_key, &set, &[SET_WRITE]);
@@ -283,7 +285,7 @@ fn needs(
         .into_iter()
         .for_each(|id| needed.refer_to(GROUP_KEY, id));
     // Draining writes an interface back, with everything that it refers to.
-    if let Some(FoundSet { set, .. }) = found {
+    if let Some(FoundSet { set, .. }) = found_set {
         let interfaces = set
             .machines
             .iter()

@@ -56,10 +56,11 @@ impl FlexibleSet<'_> {
         else {
             return Ok(());
         };
-        let Ok(known) = inner.options_of(set) else {
+        let Ok(set_options) = inner.options_of(set) else {
             return Ok(());
         };
-        let is_current = [required, &set.record.options_digest].contains(&&*digest(&known.fleet));
+        let is_current =
+            [required, &set.record.options_digest].contains(&&*digest(&set_options.fleet));
         let interval = inner.settings.poll_interval.duration();
         if !is_current
             || !inner
@@ -69,48 +70,54 @@ impl FlexibleSet<'_> {
             return Ok(());
         }
         let doing = format!("install the extensions of {}", machine.name);
-        let listed = inner
+        let installed_extensions = inner
             .azure
             .list(&extensions::list(&inner.scope, &machine.name), CALL)
             .await;
-        let listed = listed.map_err(|problem| provider_error(&*doing, &problem))?;
+        let installed_extensions =
+            installed_extensions.map_err(|problem| provider_error(&*doing, &problem))?;
         let mut result = INSTALLED.to_owned();
-        for extension in &known.fleet.extensions {
+        for extension in &set_options.fleet.extensions {
             // A VM has one extension of each type, and a policy may have installed it.
             let same = |value: &Value, own: &str| {
                 value
                     .as_str()
                     .is_some_and(|value| value.eq_ignore_ascii_case(own))
             };
-            let found = listed.iter().map(|one| &one["properties"]).find(|one| {
-                same(&one["publisher"], &extension.publisher) && same(&one["type"], &extension.kind)
-            });
+            let installed_extension = installed_extensions
+                .iter()
+                .map(|one| &one["properties"])
+                .find(|one| {
+                    same(&one["publisher"], &extension.publisher)
+                        && same(&one["type"], &extension.kind)
+                });
             let call = extensions::put(&inner.scope, &machine.name, &set.region, extension);
-            let call = call.map(|call| options::tagged(call, &known.fleet.vm));
+            let call = call.map(|call| options::tagged(call, &set_options.fleet.vm));
             let call = call.map_err(|problem| provider_error(&*doing, &problem))?;
             let subject = format!("`{}` of `azure.extensions`", extension.name);
-            let failure = match found.and_then(|one| one["provisioningState"].as_str()) {
-                Some("Succeeded") => continue,
-                Some("Failed" | "Canceled") => match inner.failure_of(&call).await {
-                    Some(problem) => format!("{subject} failed: {problem}"),
-                    None => format!("{subject} failed: see the VM's instance view"),
-                },
-                Some(_) => return Ok(()),
-                None => match inner
-                    .start_operation(set.name.as_str(), &doing, Ok(call))
-                    .await
-                {
-                    Err(error)
-                        if matches!(
-                            error.kind,
-                            ErrorKind::Permanent | ErrorKind::Denied | ErrorKind::NotFound
-                        ) =>
+            let failure =
+                match installed_extension.and_then(|one| one["provisioningState"].as_str()) {
+                    Some("Succeeded") => continue,
+                    Some("Failed" | "Canceled") => match inner.failure_of(&call).await {
+                        Some(problem) => format!("{subject} failed: {problem}"),
+                        None => format!("{subject} failed: see the VM's instance view"),
+                    },
+                    Some(_) => return Ok(()),
+                    None => match inner
+                        .start_operation(set.name.as_str(), &doing, Ok(call))
+                        .await
                     {
-                        format!("{REJECTED} {subject}: {}", error.reason)
-                    }
-                    other => return other.map(drop),
-                },
-            };
+                        Err(error)
+                            if matches!(
+                                error.kind,
+                                ErrorKind::Permanent | ErrorKind::Denied | ErrorKind::NotFound
+                            ) =>
+                        {
+                            format!("{REJECTED} {subject}: {}", error.reason)
+                        }
+                        other => return other.map(drop),
+                    },
+                };
             result = failure.chars().take(super::record::TAG_MAX).collect();
             break;
         }

@@ -67,14 +67,14 @@ impl FlexibleSet<'_> {
         if self.0.rejection(&set.name, &machine.etag()).is_some() {
             return;
         }
-        let done = if !machine.is_leaving()
+        let result = if !machine.is_leaving()
             && machine.is_due_for_pool_removal(&set.record, self.0.clock.wall())
         {
             self.leave_pools(set, machine).await
         } else {
             self.install_extensions(set, machine).await
         };
-        self.0.record_outcome(&set.name, &machine.etag(), &done);
+        self.0.record_outcome(&set.name, &machine.etag(), &result);
     }
 
     async fn leave_pools(&self, set: &ObservedSet, machine: &FleetMachine) -> ProviderResult<()> {
@@ -118,7 +118,7 @@ impl FlexibleSet<'_> {
         set: &ObservedSet,
         machine: &FleetMachine,
     ) -> InstanceObservation {
-        let wanted = self
+        let desired_image = self
             .0
             .copy_of(&machine.image, &set.region)
             .unwrap_or_default();
@@ -127,15 +127,16 @@ impl FlexibleSet<'_> {
             .probes
             .health_of(machine.name.as_str(), machine.is_running());
         let now = self.0.clock.wall();
-        let mut seen = machine.observation(&set.name, &set.record, &wanted, health, now);
-        seen.logs = self.logs(set, machine);
+        let mut observation =
+            machine.observation(&set.name, &set.record, &desired_image, health, now);
+        observation.logs = self.logs(set, machine);
         // A replaced VM that cannot be deleted is reported, but does not hold up the new one.
-        let is_up = seen.phase == ProvisioningPhase::Running;
+        let is_up = observation.phase == ProvisioningPhase::Running;
         let leftovers = set.superseded_by(machine).filter(|_| is_up);
         let mut concerned = std::iter::once(machine).chain(leftovers);
         let rejection = concerned.find_map(|one| self.0.rejection(&set.name, &one.etag()));
-        seen.rejection = seen.rejection.or(rejection);
-        seen
+        observation.rejection = observation.rejection.or(rejection);
+        observation
     }
 
     /// Finds the set and the instance's VM. A caller that acted on the latest observation needs no
@@ -145,10 +146,10 @@ impl FlexibleSet<'_> {
         target: &OperationTarget,
         verb: &str,
     ) -> ProviderResult<(ObservedSet, FleetMachine)> {
-        if let Some(wanted) = &target.if_match
+        if let Some(expected_etag) = &target.if_match
             && let Some(set) = self.0.looks.cached_set(&target.set).await
             && let Some(machine) = set.machine(&target.id).cloned()
-            && machine.etag() == *wanted
+            && machine.etag() == *expected_etag
             && !machine.lacks_interface()
         {
             return Ok((set, machine));
@@ -163,11 +164,11 @@ impl FlexibleSet<'_> {
         verb: &str,
     ) -> ProviderResult<(ObservedSet, FleetMachine)> {
         let look = self.0.fresh_inventory(&target.set).await?;
-        let found = look.set(&target.set).and_then(|set| {
+        let set_machine = look.set(&target.set).and_then(|set| {
             let machine = set.machine(&target.id)?;
             Some((set.clone(), machine.clone()))
         });
-        found.ok_or_else(|| instance_not_found(target, verb))
+        set_machine.ok_or_else(|| instance_not_found(target, verb))
     }
 
     /// Claims the instance for this operation by writing to its interface, together with the
@@ -211,8 +212,8 @@ impl FlexibleSet<'_> {
         call: &ArmCall,
         doing: String,
     ) -> ProviderResult<()> {
-        let written = self.0.azure.run_short(call, CALL).await;
-        match &written {
+        let write_result = self.0.azure.run_short(call, CALL).await;
+        match &write_result {
             Ok(body) => {
                 let interface = body.clone().and_then(NetworkInterface::of);
                 let looks = &self.0.looks;
@@ -223,7 +224,7 @@ impl FlexibleSet<'_> {
             Err(_) => self.0.looks.invalidate_interfaces(),
         }
         self.0.looks.notify_changed(set);
-        written.map_err(|error| provider_error(doing, error.problem()))?;
+        write_result.map_err(|error| provider_error(doing, error.problem()))?;
         Ok(())
     }
 
@@ -241,12 +242,12 @@ impl FlexibleSet<'_> {
             .map_err(|problem| provider_error(&*doing, &problem))?;
         let traits = self.0.traits_of(&image, &doing).await?;
         let os = traits.os.unwrap_or_default();
-        let known = self.0.options_of(set)?;
+        let set_options = self.0.options_of(set)?;
         let disks = InstanceDisks {
             inner: self.0,
             set,
             slot: &plan.target.id,
-            options: &known,
+            options: &set_options,
         };
         let disks = disks.for_new_machine(&name).await?;
         let pools = if plan.held {
@@ -255,14 +256,14 @@ impl FlexibleSet<'_> {
             set.record.pools()
         };
         let ssh_key = self.0.ssh_key.as_deref();
-        let mut wanted = plan.machine(scope, set, &name, image.clone(), (os, ssh_key));
-        if !known.fleet.extensions.is_empty() {
-            wanted
+        let mut machine_spec = plan.machine(scope, set, &name, image.clone(), (os, ssh_key));
+        if !set_options.fleet.extensions.is_empty() {
+            machine_spec
                 .tags
-                .insert(REQUIRED_TAG.to_owned(), digest(&known.fleet));
+                .insert(REQUIRED_TAG.to_owned(), digest(&set_options.fleet));
         }
-        let mut vm = definition::instance_options(&traits, &known.fleet.vm);
-        if known.fleet.logs.is_some() {
+        let mut vm = definition::instance_options(&traits, &set_options.fleet.vm);
+        if set_options.fleet.logs.is_some() {
             self.0.make_room_for_logs(&image, &mut vm).await?;
         }
         if let Some(line) = line_for(plan.target) {
@@ -273,11 +274,11 @@ impl FlexibleSet<'_> {
                 .as_ref()
                 .map(|token| token.expose().as_str());
             let all = UserData::of_text(token.or(own.as_deref())).with_line(Some(&line), &doing)?;
-            wanted.user_data = Some(Secret::new(String::from_utf8_lossy(&all).into_owned()));
+            machine_spec.user_data = Some(Secret::new(String::from_utf8_lossy(&all).into_owned()));
         }
-        let call = wanted.put(scope, &name).map(|call| {
+        let call = machine_spec.put(scope, &name).map(|call| {
             let call = options::machine(call, &vm, traits.plan.as_ref());
-            let group = set.security_group(known.fleet.network_security_group.as_deref());
+            let group = set.security_group(set_options.fleet.network_security_group.as_deref());
             let call = options::secured(call, group);
             options::instance(call, &pools, &disks).if_absent()
         });
@@ -315,20 +316,20 @@ fn is_fast_copy(image: &ImageRef) -> bool {
 /// Creates a set, or updates it to the desired state.
 pub(super) async fn put(
     inner: &ProviderInner,
-    known: Option<&ObservedSet>,
-    wanted: &DesiredSet,
+    observed_set: Option<&ObservedSet>,
+    desired_set: &DesiredSet,
 ) -> ProviderResult<()> {
-    let ended = known.map(|set| set.record.ended.clone());
-    let tags = wanted.tags(known, &ended.unwrap_or_default());
+    let ended_instances = observed_set.map(|set| set.record.ended.clone());
+    let tags = desired_set.tags(observed_set, &ended_instances.unwrap_or_default());
     let call = sets::flexible(
         &inner.scope,
-        &wanted.name,
-        &wanted.region,
-        &wanted.record.machines.zones,
+        &desired_set.name,
+        &desired_set.region,
+        &desired_set.record.machines.zones,
         &json!(tags),
     );
     inner
-        .put(known, call, CALL, &wanted.action_description())
+        .put(observed_set, call, CALL, &desired_set.action_description())
         .await
 }
 
@@ -369,13 +370,13 @@ impl BackEnd for FlexibleSet<'_> {
                 reason: "this operation created it, but it has since been deleted".to_owned(),
             });
         }
-        let made = match self.create_machine(set, &order).await {
+        let new_machine = match self.create_machine(set, &order).await {
             Err(error) if error.kind == ErrorKind::Quota && is_freeing_quota(set) => {
                 return Err(wait_for_deletion(error));
             }
-            made => made?,
+            new_machine => new_machine?,
         };
-        Ok(self.instance(set, &made))
+        Ok(self.instance(set, &new_machine))
     }
 
     async fn reimage(
@@ -431,22 +432,22 @@ impl BackEnd for FlexibleSet<'_> {
             return Ok(());
         }
         // A delayed retry of the operations that created these VMs must not recreate them.
-        let mut ended = set.record.ended.clone();
+        let mut ended_instances = set.record.ended.clone();
         for machine in &all {
-            ended.extend(machine.before.iter().cloned());
-            ended.insert(machine.operation.clone());
+            ended_instances.extend(machine.before.iter().cloned());
+            ended_instances.insert(machine.operation.clone());
         }
-        if ended != set.record.ended {
+        if ended_instances != set.record.ended {
             let mut tags = set.tags.clone();
-            set.record.write(&mut tags, &ended);
+            set.record.write(&mut tags, &ended_instances);
             // A PUT would overwrite the profile of an adopted set.
             let change = sets::UniformPatch {
                 tags: Some(json!(tags)),
                 ..Default::default()
             };
             let call = change.patch(&inner.scope, &set.name);
-            let noted = inner.azure.run(&call, CALL).await;
-            noted.map_err(|error| {
+            let result = inner.azure.run(&call, CALL).await;
+            result.map_err(|error| {
                 provider_error(describe_action(target, "delete"), error.problem())
             })?;
             inner.looks.notify_set_changed(&target.set);

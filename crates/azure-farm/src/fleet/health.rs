@@ -81,12 +81,12 @@ impl HealthProbes {
             self.forget(&one.name);
         }
         let due = |one: &ProbeTarget<'_>| {
-            let known = self.lock_states();
-            let pulse = known.get(&one.name);
+            let states = self.lock_states();
+            let pulse = states.get(&one.name);
             pulse.is_none_or(|pulse| pulse.asked + one.record.health.interval <= now)
         };
         let due: Vec<_> = running.into_iter().filter(due).collect();
-        let asked = due.iter().map(|one| async {
+        let probes = due.iter().map(|one| async {
             let check = &one.record.health;
             let Some(address) = one.at else {
                 return Err("it has no address yet".to_owned());
@@ -119,10 +119,10 @@ impl HealthProbes {
                 false => Err(format!("GET {}: {}", check.path, response.summary)),
             }
         });
-        let answers = join_all(asked).await;
-        let mut known = self.lock_states();
+        let answers = join_all(probes).await;
+        let mut states = self.lock_states();
         for (one, answer) in due.iter().zip(answers) {
-            let pulse = known.entry(one.name.clone()).or_insert(ProbeState {
+            let pulse = states.entry(one.name.clone()).or_insert(ProbeState {
                 health: ProviderHealth::Initializing,
                 good: 0,
                 bad: 0,
@@ -131,7 +131,7 @@ impl HealthProbes {
             });
             pulse.record_result(one.record, answer, now);
         }
-        known.retain(|_, pulse| pulse.asked + FORGOTTEN > now);
+        states.retain(|_, pulse| pulse.asked + FORGOTTEN > now);
     }
 }
 

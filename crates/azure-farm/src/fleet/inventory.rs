@@ -158,9 +158,9 @@ struct TimedListing<T> {
 }
 
 /// Returns the listing if it started at `since` or later.
-fn fresh_listing<T>(listed: Option<&TimedListing<T>>, since: Duration) -> Option<Arc<T>> {
-    let listed = listed.filter(|listed| listed.began >= since)?;
-    Some(listed.found.clone())
+fn fresh_listing<T>(listing: Option<&TimedListing<T>>, since: Duration) -> Option<Arc<T>> {
+    let listing = listing.filter(|listing| listing.began >= since)?;
+    Some(listing.found.clone())
 }
 
 /// The latest listing of a resource. Locked while a new listing is in progress.
@@ -265,8 +265,8 @@ impl InventoryCache {
         of: SetSelector<'_>,
     ) -> Result<InventorySnapshot, AzureError> {
         let sets = self.sets().await?;
-        let wanted = sets.iter().filter(|set| of.matches(set)).cloned();
-        let looks = wanted.map(|mut set| async {
+        let selected_sets = sets.iter().filter(|set| of.matches(set)).cloned();
+        let looks = selected_sets.map(|mut set| async {
             if !set.record.is_uniform() {
                 set.machines = self.machines(&set.name, since).await?;
             }
@@ -289,32 +289,32 @@ impl InventoryCache {
         let mut newest = self.sets.lock().await;
         let now = self.clock.monotonic();
         let changed = std::mem::take(&mut locked(&self.marks).sets_changed);
-        if let Some(listed) = newest.as_ref()
+        if let Some(listing) = newest.as_ref()
             && !changed
-            && listed.began + self.every * SETS_EVERY > now
+            && listing.began + self.every * SETS_EVERY > now
         {
-            return Ok(listed.found.clone());
+            return Ok(listing.found.clone());
         }
         let before = newest.take();
         self.throttle_listing(before.as_ref()).await;
         // The cache stays empty until the listing succeeds, so that an error here cannot hide a
         // change.
         let began = self.clock.monotonic();
-        let listed = self.azure.list(&sets::list(&self.scope)?, LIST).await?;
-        let found: Arc<Vec<ObservedSet>> =
-            Arc::new(listed.iter().filter_map(ObservedSet::of).collect());
+        let listing = self.azure.list(&sets::list(&self.scope)?, LIST).await?;
+        let observed_sets: Arc<Vec<ObservedSet>> =
+            Arc::new(listing.iter().filter_map(ObservedSet::of).collect());
         *newest = Some(TimedListing {
             began,
-            found: found.clone(),
+            found: observed_sets.clone(),
         });
-        let is_there = |name: &String| found.iter().any(|set| set.name.as_str() == name);
+        let is_there = |name: &String| observed_sets.iter().any(|set| set.name.as_str() == name);
         locked(&self.machines).retain(|name, _| is_there(name));
         locked(&self.members).retain(|name, _| is_there(name));
         locked(&self.marks).changed.retain(|name, _| is_there(name));
         locked(&self.marks)
             .canaries
             .retain(|name, _| is_there(name));
-        Ok(found)
+        Ok(observed_sets)
     }
 
     /// A set's record from the latest listing.
@@ -345,13 +345,13 @@ impl InventoryCache {
         let (Some(id), Some(interface)) = (id.map(str::to_ascii_lowercase), &interface) else {
             return self.invalidate_interfaces();
         };
-        if let Some(listed) = self.interfaces.lock().await.as_mut() {
-            Arc::make_mut(&mut listed.found).insert(id, interface.clone());
+        if let Some(listing) = self.interfaces.lock().await.as_mut() {
+            Arc::make_mut(&mut listing.found).insert(id, interface.clone());
         }
         let machines = locked(&self.machines).get(set).cloned();
         let Some(machines) = machines else { return };
-        if let Some(listed) = machines.lock().await.as_mut() {
-            let all = Arc::make_mut(&mut listed.found);
+        if let Some(listing) = machines.lock().await.as_mut() {
+            let all = Arc::make_mut(&mut listing.found);
             if let Some(machine) = all.iter_mut().find(|machine| machine.name == *name) {
                 machine.interface = Some(interface.clone());
             }
@@ -374,8 +374,8 @@ impl InventoryCache {
             .or_default()
             .clone();
         let mut newest = newest.lock().await;
-        if let Some(found) = fresh_listing(newest.as_ref(), since) {
-            return Ok(found);
+        if let Some(set_members) = fresh_listing(newest.as_ref(), since) {
+            return Ok(set_members);
         }
         self.throttle_listing(newest.as_ref()).await;
         let began = self.clock.monotonic();
@@ -391,12 +391,12 @@ impl InventoryCache {
             azure.list(&interfaces, LIST),
         )
         .await?;
-        let found = Arc::new(SetMembers::of(&body, &machines, interfaces)?);
+        let set_members = Arc::new(SetMembers::of(&body, &machines, interfaces)?);
         *newest = Some(TimedListing {
             began,
-            found: found.clone(),
+            found: set_members.clone(),
         });
-        Ok(found)
+        Ok(set_members)
     }
 
     async fn machines(
@@ -409,52 +409,52 @@ impl InventoryCache {
             .or_default()
             .clone();
         let mut newest = newest.lock().await;
-        if let Some(found) = fresh_listing(newest.as_ref(), since) {
-            return Ok(found);
+        if let Some(fleet_machines) = fresh_listing(newest.as_ref(), since) {
+            return Ok(fleet_machines);
         }
         self.throttle_listing(newest.as_ref()).await;
         let began = self.clock.monotonic();
         let call = machines::in_set(&self.scope, set)?;
-        let listed = self.azure.list(&call, LIST).await?;
+        let listing = self.azure.list(&call, LIST).await?;
         // Updates are conditional on the version read, so a stale list at worst causes a rejection.
         let doubted = locked(&self.marks).doubted;
         let usable = doubted.max(began.saturating_sub(self.every));
         let read = |interfaces: &MachineInterfaces| -> Vec<FleetMachine> {
             let read = |body| FleetMachine::of(body, interfaces);
-            listed.iter().filter_map(read).collect()
+            listing.iter().filter_map(read).collect()
         };
-        let mut found = read(&*self.interfaces(usable).await?);
-        if found.iter().any(FleetMachine::lacks_interface) {
-            found = read(&*self.interfaces(began).await?);
+        let mut fleet_machines = read(&*self.interfaces(usable).await?);
+        if fleet_machines.iter().any(FleetMachine::lacks_interface) {
+            fleet_machines = read(&*self.interfaces(began).await?);
         }
-        found.sort_by_key(FleetMachine::sort_key);
-        let found = Arc::new(found);
+        fleet_machines.sort_by_key(FleetMachine::sort_key);
+        let fleet_machines = Arc::new(fleet_machines);
         *newest = Some(TimedListing {
             began,
-            found: found.clone(),
+            found: fleet_machines.clone(),
         });
-        Ok(found)
+        Ok(fleet_machines)
     }
 
     /// All interfaces, observed at `since` or later, with this worker's later writes applied.
     async fn interfaces(&self, since: Duration) -> Result<Arc<MachineInterfaces>, AzureError> {
         let mut newest = self.interfaces.lock().await;
-        if let Some(found) = fresh_listing(newest.as_ref(), since) {
-            return Ok(found);
+        if let Some(machine_interfaces) = fresh_listing(newest.as_ref(), since) {
+            return Ok(machine_interfaces);
         }
         self.throttle_listing(newest.as_ref()).await;
         let began = self.clock.monotonic();
-        let listed = self
+        let listing = self
             .azure
             .list(&interfaces::list(&self.scope), LIST)
             .await?;
-        let owned = listed.into_iter().filter_map(NetworkInterface::of);
+        let owned = listing.into_iter().filter_map(NetworkInterface::of);
         let owned = owned.filter_map(|one| Some((one.machine()?.to_ascii_lowercase(), one)));
-        let found: Arc<MachineInterfaces> = Arc::new(owned.collect());
+        let machine_interfaces: Arc<MachineInterfaces> = Arc::new(owned.collect());
         *newest = Some(TimedListing {
             began,
-            found: found.clone(),
+            found: machine_interfaces.clone(),
         });
-        Ok(found)
+        Ok(machine_interfaces)
     }
 }

@@ -113,12 +113,12 @@ impl ProviderInner {
     /// Checks a rule that is new to a set. A rule that breaks later does not stop rollouts.
     pub(super) async fn check_logs_rule(
         &self,
-        wanted: &DesiredSet,
-        known: Option<&ObservedSet>,
+        desired_set: &DesiredSet,
+        observed_set: Option<&ObservedSet>,
         os: Option<OsFamily>,
     ) -> ProviderResult<()> {
-        let before = known.and_then(|set| set.record.logs_rule.as_ref());
-        let Some(rule) = wanted
+        let before = observed_set.and_then(|set| set.record.logs_rule.as_ref());
+        let Some(rule) = desired_set
             .record
             .logs_rule
             .as_ref()
@@ -145,7 +145,7 @@ impl ProviderInner {
             Err(problem) => return Err(provider_error("read `azure.logs.rule`", &problem)),
         };
         match problem {
-            Some(problem) => Err(wanted.permanent_error(format!(
+            Some(problem) => Err(desired_set.permanent_error(format!(
                 "the rule {rule} {problem}: set `azure.logs.rule` to a rule for agents that workers may read"
             ))),
             None => Ok(()),

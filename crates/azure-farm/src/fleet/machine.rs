@@ -63,13 +63,13 @@ pub(super) fn mark(operation: &str) -> String {
 
 /// The tags that make an existing VM an instance. It runs none of the farm's versions.
 pub(super) fn adopted_tags(slot: usize, id: &str) -> BTreeMap<String, String> {
-    let known = [
+    let base_tags = [
         (SLOT, slot.to_string()),
         (OPERATION, mark(id)),
         (REPLACED, "0".to_owned()),
     ];
     let empty = [BEFORE, IMAGE, VERSION, COPY].map(|name| (name, String::new()));
-    known
+    base_tags
         .into_iter()
         .chain(empty)
         .map(|(name, value)| (name.to_owned(), value))
@@ -207,8 +207,8 @@ impl FleetMachine {
     }
 
     fn revision(&self) -> u64 {
-        let said = self.interface_tag(REVISION);
-        said.and_then(|text| text.parse().ok()).unwrap_or(0)
+        let revision_tag = self.interface_tag(REVISION);
+        revision_tag.and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
     pub(super) fn interface_tag(&self, tag: &str) -> Option<&str> {
@@ -290,8 +290,8 @@ impl FleetMachine {
     pub(super) fn leave_rotation(&mut self, record: &SetTags, now: Timestamp) {
         if let Some(interface) = &mut self.interface {
             interface.set_tag(OUT, &now.as_millis().to_string());
-            let kept = record.pools_while_draining(interface.pools(), Duration::ZERO);
-            interface.set_pools(&record.with_unmanaged(&kept, interface.pools()));
+            let draining_pools = record.pools_while_draining(interface.pools(), Duration::ZERO);
+            interface.set_pools(&record.with_unmanaged(&draining_pools, interface.pools()));
         }
     }
 
@@ -339,19 +339,19 @@ impl FleetMachine {
         }
     }
 
-    /// Builds the instance's observation. `wanted` is the id of the image that its tags name; the
+    /// Builds the instance's observation. `desired_image` is the id of the image that its tags name; the
     /// actual image determines what the instance runs.
     pub(super) fn observation(
         &self,
         set: &ArmName,
         record: &SetTags,
-        wanted: &str,
-        (health, said): (ProviderHealth, String),
+        desired_image: &str,
+        (health, health_detail): (ProviderHealth, String),
         now: Timestamp,
     ) -> InstanceObservation {
         let phase = self.phase();
         let mut image = self.image.clone();
-        if !self.runs.eq_ignore_ascii_case(wanted) {
+        if !self.runs.eq_ignore_ascii_case(desired_image) {
             image.version = String::new();
         }
         let out = self.out_of_rotation_since();
@@ -366,7 +366,7 @@ impl FleetMachine {
             phase,
             health,
             note: match phase {
-                ProvisioningPhase::Running => said,
+                ProvisioningPhase::Running => health_detail,
                 ProvisioningPhase::Creating if self.is_running() => {
                     "installing `azure.extensions`".to_owned()
                 }

@@ -58,78 +58,86 @@ impl ProviderInner {
         if let Some(azure) = &mut spec.azure {
             azure.options.vm.tags = self.settings.tags_with(&azure.options.vm.tags);
         }
-        let mut wanted = DesiredSet::of(&spec)?;
+        let mut desired_set = DesiredSet::of(&spec)?;
         let needed = spec.azure.as_ref().map_or(0, |azure| set_tags(azure, 1));
         // The health check's options take one more.
         let needed = needed + usize::from(spec.health.options != Default::default());
         if needed > RESOURCE_TAGS_MAX {
-            return Err(wanted.permanent_error(format!(
+            return Err(desired_set.permanent_error(format!(
                 "it needs {needed} tags, and Azure allows {RESOURCE_TAGS_MAX}: use fewer \
                  `azure.tags` in the fleet or the worker's configuration"
             )));
         }
-        let known = self.looks.set(wanted.name.as_str()).await;
-        let known = known.map_err(|problem| provider_error("list the scale sets", &problem))?;
-        let known = known.as_ref();
-        if known.is_some_and(|set| self.owner.has_foreign_tag(&set.tags)) {
-            return Err(wanted.permanent_error(format!(
+        let observed_set = self.looks.set(desired_set.name.as_str()).await;
+        let observed_set =
+            observed_set.map_err(|problem| provider_error("list the scale sets", &problem))?;
+        let observed_set = observed_set.as_ref();
+        if observed_set.is_some_and(|set| self.owner.has_foreign_tag(&set.tags)) {
+            return Err(desired_set.permanent_error(format!(
                 "it belongs to another farm: use another name in `sets`, or remove its tag \
                  `{FARM}` if that farm is gone"
             )));
         }
         // An adopted set gets its tags when it is adopted, and loses them when it is released.
-        if let Some(farm) = self.owner.id().filter(|_| !wanted.record.machines.adopt) {
-            wanted.tags.insert(FARM.to_owned(), farm);
+        if let Some(farm) = self
+            .owner
+            .id()
+            .filter(|_| !desired_set.record.machines.adopt)
+        {
+            desired_set.tags.insert(FARM.to_owned(), farm);
         }
         // An adopted set keeps its owner's settings, and an unchanged one is not written.
-        let changes = known.filter(|set| set.adopted_as().is_none());
+        let changes = observed_set.filter(|set| set.adopted_as().is_none());
         if let Some(key) = changes
-            .filter(|set| !set.record.same_settings(&wanted.record))
-            .and_then(|set| vm_model::fixed_key(set, &wanted))
+            .filter(|set| !set.record.same_settings(&desired_set.record))
+            .and_then(|set| vm_model::fixed_key(set, &desired_set))
         {
-            return Err(wanted.permanent_error(format!(
+            return Err(desired_set.permanent_error(format!(
                 "the change of `{key}` cannot be applied to an existing scale set: undo it, or \
                  use a new set (another name in `sets`)"
             )));
         }
         let image = spec.first.as_ref();
-        let version = image.and_then(|image| self.copy_of(image, &wanted.region));
+        let version = image.and_then(|image| self.copy_of(image, &desired_set.region));
         let check = async {
             match &version {
-                Some(version) => self.check(&wanted, known, version).await,
+                Some(version) => self.check(&desired_set, observed_set, version).await,
                 None => Ok(()),
             }
         };
-        let (checked, admin_state) = join(check, self.uses_admin_state(&wanted, known)).await;
+        let (checked, admin_state) =
+            join(check, self.uses_admin_state(&desired_set, observed_set)).await;
         checked?;
-        wanted.record.machines.options.drain_by_admin_state = Some(admin_state);
+        desired_set.record.machines.options.drain_by_admin_state = Some(admin_state);
         let options = SetOptions {
-            fleet: wanted.options.clone(),
+            fleet: desired_set.options.clone(),
             team: spec.tags.get("team").cloned().unwrap_or_default(),
         };
         locked(&self.options.sets).insert(spec.name, Arc::new(options));
-        Ok(wanted)
+        Ok(desired_set)
     }
 
     async fn check(
         &self,
-        wanted: &DesiredSet,
-        known: Option<&ObservedSet>,
+        desired_set: &DesiredSet,
+        observed_set: Option<&ObservedSet>,
         version: &str,
     ) -> ProviderResult<()> {
-        let vm = &wanted.options.vm;
+        let vm = &desired_set.options.vm;
         let mut image = self
-            .traits_of(version, &wanted.action_description())
+            .traits_of(version, &desired_set.action_description())
             .await?;
-        self.check_logs_rule(wanted, known, image.os).await?;
-        let uniform = known.filter(|set| set.record.is_uniform() && wanted.record.is_uniform());
+        self.check_logs_rule(desired_set, observed_set, image.os)
+            .await?;
+        let uniform =
+            observed_set.filter(|set| set.record.is_uniform() && desired_set.record.is_uniform());
         // A fleet that names no security type expects the one that its image was baked for.
         let mut expected = image.clone();
         if image.offers_trusted_launch() && vm.security_type.is_none() {
             expected.security = Some(vm_model::TRUSTED_LAUNCH.to_owned());
         }
         if let Some(conflict) = uniform.and_then(|set| set.model.image_conflict(&expected)) {
-            return Err(wanted.permanent_error(conflict));
+            return Err(desired_set.permanent_error(conflict));
         }
         if !is_unset(&vm.os_disk)
             && let Ok(call) = traits::get(version)
@@ -138,44 +146,49 @@ impl ProviderInner {
             image.size_gb =
                 version["properties"]["storageProfile"]["osDiskImage"]["sizeInGB"].as_u64();
         }
-        if !wanted.options.extensions.is_empty()
+        if !desired_set.options.extensions.is_empty()
             && let Ok(call) = traits::get(version)
             && self.preflight.read_optional(call).await["tags"][NO_VM_AGENT_TAG].is_string()
         {
-            return Err(wanted.permanent_error(
+            return Err(desired_set.permanent_error(
                 "waagent does not run in this version, so Azure could not install \
                  `azure.extensions`: remove that key, or see `oast image lint --azure`"
                     .to_owned(),
             ));
         }
-        let set_tags = wanted.tags(None, &Default::default());
+        let set_tags = desired_set.tags(None, &Default::default());
         let tagged = [
             ("virtualMachineScaleSets", &set_tags),
             ("virtualMachines", &vm.tags),
         ];
         // An existing set may have the required tags from another source.
-        let kinds = usize::from(known.is_some())..if wanted.record.is_uniform() { 1 } else { 2 };
+        let kinds = usize::from(observed_set.is_some())..if desired_set.record.is_uniform() {
+            1
+        } else {
+            2
+        };
         let planned = PlannedResources {
             key: "azure",
             size_key: "`azure.size`",
             tagged: &tagged[kinds],
-            region: &wanted.region,
-            sizes: std::slice::from_ref(&wanted.record.machines.size),
+            region: &desired_set.region,
+            sizes: std::slice::from_ref(&desired_set.record.machines.size),
             image: &image,
             vm,
-            data_disks: &wanted.options.data_disks,
+            data_disks: &desired_set.options.data_disks,
         };
         let checked = self.preflight.check(&planned).await;
         checked
             .map(drop)
-            .map_err(|reason| wanted.permanent_error(reason))
+            .map_err(|reason| desired_set.permanent_error(reason))
     }
 
     /// The options for new instances of a set.
     pub(super) fn options_of(&self, set: &ObservedSet) -> ProviderResult<Arc<SetOptions>> {
-        let known = locked(&self.options.sets).get(set.name.as_str()).cloned();
-        let known = known.or_else(|| set.record.options_digest.is_empty().then(Arc::default));
-        known.ok_or_else(|| ProviderError {
+        let set_options = locked(&self.options.sets).get(set.name.as_str()).cloned();
+        let set_options =
+            set_options.or_else(|| set.record.options_digest.is_empty().then(Arc::default));
+        set_options.ok_or_else(|| ProviderError {
             kind: ErrorKind::Permanent,
             doing: format!("change an instance of set {}", set.name),
             reason: "this worker has not received the fleet's options".to_owned(),
@@ -188,12 +201,12 @@ impl ProviderInner {
         version: &str,
         doing: &str,
     ) -> ProviderResult<ImageTraits> {
-        if let Some(known) = locked(&self.options.images).get(version) {
-            return Ok(known.clone());
+        if let Some(cached_traits) = locked(&self.options.images).get(version) {
+            return Ok(cached_traits.clone());
         }
         let call = traits::get(traits::holder(version))
             .map_err(|problem| provider_error(doing, &problem))?;
-        let found = match self.azure.read(&call, CALL).await {
+        let traits = match self.azure.read(&call, CALL).await {
             Ok(definition) => ImageTraits::of(&definition),
             // Azure rejects the VM with a better message.
             Err(problem) if problem.class == ErrorClass::NotFound => {
@@ -205,7 +218,7 @@ impl ProviderInner {
         if images.len() >= IMAGES_MAX {
             images.clear();
         }
-        images.insert(version.to_owned(), found.clone());
-        Ok(found)
+        images.insert(version.to_owned(), traits.clone());
+        Ok(traits)
     }
 }

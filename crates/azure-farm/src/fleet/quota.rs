@@ -64,22 +64,23 @@ impl QuotaCache {
     pub(super) fn headroom(&self, region: &str, size: &str, spot: bool) -> Option<QuotaHeadroom> {
         let now = self.clock.monotonic();
         let mut regions = self.regions();
-        let known = regions.entry(normalize_region(region)).or_default();
-        if known.asked.is_none_or(|at| at + KEPT <= now) {
+        let region_quota = regions.entry(normalize_region(region)).or_default();
+        if region_quota.asked.is_none_or(|at| at + KEPT <= now) {
             // Set this even if the request fails, so that a role that cannot read quotas does not
             // cause constant requests.
-            known.asked = Some(now);
-            let (rooms, region, known) = (self.clone(), region.to_owned(), known.clone());
+            region_quota.asked = Some(now);
+            let (rooms, region, region_quota) =
+                (self.clone(), region.to_owned(), region_quota.clone());
             let _handle = self.tasks.spawn("azure-limits", TaskPolicy::BACKGROUND, async move {
-                match rooms.fetch_quota(&region, known).await {
-                    Ok(known) => drop(rooms.regions().insert(normalize_region(&region), known)),
+                match rooms.fetch_quota(&region, region_quota).await {
+                    Ok(region_quota) => drop(rooms.regions().insert(normalize_region(&region), region_quota)),
                     Err(problem) => {
                         warn!(region, error = %chain(&problem), "Azure quotas are unavailable; creating surge instances may fail.");
                     }
                 }
             });
         }
-        compute_headroom(region, size, spot, known)
+        compute_headroom(region, size, spot, region_quota)
     }
 
     /// Whether the quota is too small for a `new` VM, and would suffice without an `old` one. Each
@@ -90,40 +91,42 @@ impl QuotaCache {
         old: (&str, bool),
         new: (&str, bool),
     ) -> Result<bool, AzureError> {
-        let known = self.regions().get(&normalize_region(region)).cloned();
-        let known = self.fetch_quota(region, known.unwrap_or_default()).await?;
-        Ok(fits_only_in_place_of(&known, old, new))
+        let region_quota = self.regions().get(&normalize_region(region)).cloned();
+        let region_quota = self
+            .fetch_quota(region, region_quota.unwrap_or_default())
+            .await?;
+        Ok(fits_only_in_place_of(&region_quota, old, new))
     }
 
     async fn fetch_quota(
         &self,
         region: &str,
-        mut known: RegionQuota,
+        mut region_quota: RegionQuota,
     ) -> Result<RegionQuota, AzureError> {
         let name = ArmName::new(normalize_region(region))?;
-        if known.sizes.is_empty() {
+        if region_quota.sizes.is_empty() {
             let address = sizes(&self.subscription, &name)?;
-            let listed = self.azure.list(&address, LIST).await?;
-            known.sizes = listed
+            let listing = self.azure.list(&address, LIST).await?;
+            region_quota.sizes = listing
                 .iter()
                 .filter_map(|one| VmSize::of(one, region))
                 .collect();
         }
         let address = usages(&self.subscription, &name)?;
-        let listed = self.azure.list(&address, LIST).await?;
-        known.limits = listed.iter().filter_map(QuotaUsage::of).collect();
-        Ok(known)
+        let listing = self.azure.list(&address, LIST).await?;
+        region_quota.limits = listing.iter().filter_map(QuotaUsage::of).collect();
+        Ok(region_quota)
     }
 }
 
-fn fits_only_in_place_of(known: &RegionQuota, old: (&str, bool), new: (&str, bool)) -> bool {
+fn fits_only_in_place_of(region_quota: &RegionQuota, old: (&str, bool), new: (&str, bool)) -> bool {
     let cores = |(name, spot): (&str, bool), usage: &QuotaUsage| {
-        let mut sizes = known.sizes.iter();
+        let mut sizes = region_quota.sizes.iter();
         let size = sizes.find(|one| one.name.eq_ignore_ascii_case(name));
         size.filter(|size| size.counts_against(usage, spot))
             .map_or(0, |size| size.cores)
     };
-    let limits = known.limits.iter();
+    let limits = region_quota.limits.iter();
     let short: Vec<&QuotaUsage> = limits.filter(|one| cores(new, one) > one.free()).collect();
     let suffices = |one: &&QuotaUsage| one.used + cores(new, one) <= one.limit + cores(old, one);
     !short.is_empty() && short.iter().all(suffices)
@@ -133,13 +136,13 @@ fn compute_headroom(
     region: &str,
     size: &str,
     spot: bool,
-    known: &RegionQuota,
+    region_quota: &RegionQuota,
 ) -> Option<QuotaHeadroom> {
-    let size = known
+    let size = region_quota
         .sizes
         .iter()
         .find(|one| one.name.eq_ignore_ascii_case(size))?;
-    let scarcest = known
+    let scarcest = region_quota
         .limits
         .iter()
         .filter(|usage| size.counts_against(usage, spot))

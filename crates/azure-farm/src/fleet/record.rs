@@ -142,7 +142,11 @@ impl SetTags {
     }
 
     /// Writes the settings into `tags`, keeping unrelated tags.
-    pub(super) fn write(&self, tags: &mut BTreeMap<String, String>, ended: &BTreeSet<String>) {
+    pub(super) fn write(
+        &self,
+        tags: &mut BTreeMap<String, String>,
+        ended_instances: &BTreeSet<String>,
+    ) {
         let check = &self.health;
         let health = [
             u128::from(check.status),
@@ -172,7 +176,10 @@ impl SetTags {
                 ORCHESTRATION,
                 self.machines.orchestration.as_str().to_owned(),
             ),
-            (ENDED, join_words(ended.iter().rev().take(ENDED_MAX))),
+            (
+                ENDED,
+                join_words(ended_instances.iter().rev().take(ENDED_MAX)),
+            ),
         ];
         tags.extend(all.map(|(name, value)| (name.to_owned(), value)));
         // Tag updates are merged, so a tag that is no longer needed is emptied.

@@ -92,8 +92,8 @@ impl ProviderInner {
             warn!(resource = call.target, error = %chain(&problem), "An Azure operation failed; retrying.");
             repeats = earlier.repeats + 1;
         }
-        let begun = self.azure.begin(call, CALL).await?;
-        if let OperationStart::Running(operation) = &begun {
+        let begin_result = self.azure.begin(call, CALL).await?;
+        if let OperationStart::Running(operation) = &begin_result {
             let at = self.clock.monotonic();
             let mut started = locked(&self.rejections.started);
             started.retain(|_, call| at.saturating_sub(call.at) < REMEMBERED);
@@ -105,7 +105,7 @@ impl ProviderInner {
             };
             started.insert(key, call);
         }
-        Ok(begun)
+        Ok(begin_result)
     }
 
     /// Why the last operation that this worker started at the call's path has failed.

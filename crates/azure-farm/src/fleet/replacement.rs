@@ -39,8 +39,8 @@ impl FlexibleSet<'_> {
             return Ok(self.instance(&set, &old));
         }
         let replaced = old.replaced + 1;
-        if let Some(kept) = predecessor(&set, &old).cloned() {
-            old = self.discard(&set, target, &old, kept).await?;
+        if let Some(kept_machine) = predecessor(&set, &old).cloned() {
+            old = self.discard(&set, target, &old, kept_machine).await?;
             if old.is_running() && self.instance(&set, &old).image.is_same_version(image) {
                 return Ok(self.instance(&set, &old));
             }
@@ -68,7 +68,7 @@ impl FlexibleSet<'_> {
         set: &ObservedSet,
         target: &OperationTarget,
         unfinished: &FleetMachine,
-        mut kept: FleetMachine,
+        mut kept_machine: FleetMachine,
     ) -> ProviderResult<FleetMachine> {
         // The caller has seen the replacement. A stale etag makes the claim fail.
         let is_current = target.if_match.as_ref() == Some(&unfinished.etag());
@@ -77,9 +77,10 @@ impl FlexibleSet<'_> {
             ..target.clone()
         };
         // With another claim, no sweep deletes it even if the replacement is provisioned now.
-        self.claim(&target, "replace", &mut kept, |_| ()).await?;
+        self.claim(&target, "replace", &mut kept_machine, |_| ())
+            .await?;
         self.remove(&set.name, unfinished).await?;
-        Ok(kept)
+        Ok(kept_machine)
     }
 
     /// Deletes the old VM if only its vCPUs are missing for the new one. Returns the error for the
@@ -102,8 +103,8 @@ impl FlexibleSet<'_> {
             return error;
         };
         let (rooms, machines) = (&self.0.rooms, &set.record.machines);
-        let wanted = (machines.size.as_str(), machines.spot);
-        match rooms.needs_room_of(&set.region, used, wanted).await {
+        let desired_size = (machines.size.as_str(), machines.spot);
+        match rooms.needs_room_of(&set.region, used, desired_size).await {
             Ok(true) => match self.remove(&set.name, old).await {
                 Ok(()) => wait_for_deletion(ProviderError {
                     reason: format!("deleting {} first: {}", old.name, error.reason),

@@ -149,25 +149,30 @@ fn renamed(instance: InstanceObservation, target: &OperationTarget) -> InstanceO
 async fn translate(
     group: &AzureProvider,
     is_home: bool,
-    seen: ProviderResult<FleetObservation>,
+    observation: ProviderResult<FleetObservation>,
 ) -> ProviderResult<GroupView> {
-    let mut fleet = match seen {
+    let mut fleet = match observation {
         // A group that was deleted has no sets.
         Err(error) if !is_home && error.kind == ErrorKind::NotFound => {
             return Ok(GroupView::default());
         }
-        seen => seen?,
+        observation => observation?,
     };
-    let known = group.inner.looks.sets().await;
-    let known = known.map_err(|problem| provider_error("list the scale sets", &problem))?;
+    let observed_sets = group.inner.looks.sets().await;
+    let observed_sets =
+        observed_sets.map_err(|problem| provider_error("list the scale sets", &problem))?;
     let mut complete = false;
     fleet.sets.retain_mut(|set| {
-        let found = known.iter().find(|known| known.name.as_str() == set.name);
-        let alias = found.and_then(ObservedSet::adopted_as);
+        let observed_set = observed_sets
+            .iter()
+            .find(|observed_sets| observed_sets.name.as_str() == set.name);
+        let alias = observed_set.and_then(ObservedSet::adopted_as);
         match alias {
             Some(alias) => rename(set, alias),
             // The temporary sets of commands are in the farm's group even if the fleet is not.
-            None => complete |= is_home && found.is_some() && !set.name.starts_with(COMMAND_SET),
+            None => {
+                complete |= is_home && observed_set.is_some() && !set.name.starts_with(COMMAND_SET)
+            }
         }
         is_home || alias.is_some()
     });
@@ -275,9 +280,9 @@ impl FleetProvider for FleetRouter {
             name: set.name.to_string(),
             ..spec.clone()
         };
-        let mut seen = group.ensure_set(operation_id, &actual).await?;
-        rename(&mut seen, &spec.name);
-        Ok(seen)
+        let mut observation = group.ensure_set(operation_id, &actual).await?;
+        rename(&mut observation, &spec.name);
+        Ok(observation)
     }
 
     async fn delete_set(&self, operation_id: &str, set: &str) -> ProviderResult<()> {

@@ -101,11 +101,11 @@ impl SetWriters {
 /// Creates a set, or updates it to the desired state.
 pub(super) async fn put(
     inner: &ProviderInner,
-    known: Option<&ObservedSet>,
-    wanted: &DesiredSet,
+    observed_set: Option<&ObservedSet>,
+    desired_set: &DesiredSet,
 ) -> ProviderResult<()> {
-    let doing = wanted.action_description();
-    let known = match known {
+    let doing = desired_set.action_description();
+    let observed_set = match observed_set {
         Some(set) => {
             let members = inner.looks.members(&set.name, inner.clock.monotonic());
             Some(
@@ -116,19 +116,19 @@ pub(super) async fn put(
         }
         None => None,
     };
-    let (tags, image, capacity) = match &known {
+    let (tags, image, capacity) = match &observed_set {
         Some(members) => {
-            let tags = wanted.tags(Some(&members.set), &members.table.ended);
+            let tags = desired_set.tags(Some(&members.set), &members.table.ended);
             (tags, members.model.clone(), members.capacity)
         }
         None => {
-            let first = wanted.first.clone().ok_or_else(|| {
-                wanted.permanent_error(
+            let first = desired_set.first.clone().ok_or_else(|| {
+                desired_set.permanent_error(
                     "a uniform scale set requires an image, and none exists yet".to_owned(),
                 )
             })?;
-            let image = inner.copy_id(&first, &wanted.region, &doing)?;
-            let mut tags = wanted.tags(None, &Default::default());
+            let image = inner.copy_id(&first, &desired_set.region, &doing)?;
+            let mut tags = desired_set.tags(None, &Default::default());
             let table = InstanceTable {
                 images: vec![first],
                 ..InstanceTable::default()
@@ -139,27 +139,27 @@ pub(super) async fn put(
     };
     let traits = inner.traits_of(&image, &doing).await?;
     let os = traits.os.unwrap_or_default();
-    let machines = &wanted.record.machines;
+    let machines = &desired_set.record.machines;
     // Azure does not let the prefix of an existing set change.
-    let prefix = known.as_ref().map(|members| &members.set.model);
+    let prefix = observed_set.as_ref().map(|members| &members.set.model);
     let prefix = prefix.and_then(|model| model.host_name_prefix.clone());
     let model = sets::UniformModel {
-        location: wanted.region.clone(),
+        location: desired_set.region.clone(),
         zones: machines.zones.clone(),
         size: machines.size.clone(),
         spot: machines.spot,
         image,
         subnet_id: machines.subnet.clone(),
-        prefix: prefix.unwrap_or_else(|| host_name::prefix_of_set(wanted.name.as_str(), os)),
+        prefix: prefix.unwrap_or_else(|| host_name::prefix_of_set(desired_set.name.as_str(), os)),
         user: USER.to_owned(),
         login: login(os, inner.ssh_key.as_deref()),
         identity: machines.identity.clone(),
     };
-    let call = model.put(&inner.scope, &wanted.name, capacity, &json!(tags));
-    let mut fleet = wanted.options.clone();
+    let call = model.put(&inner.scope, &desired_set.name, capacity, &json!(tags));
+    let mut fleet = desired_set.options.clone();
     // An existing set keeps its security type.
     let is_standard = |members: &Arc<SetMembers>| members.set.model.security_type == STANDARD;
-    fleet.vm = match known.as_ref().is_some_and(is_standard) {
+    fleet.vm = match observed_set.as_ref().is_some_and(is_standard) {
         true => traits.complete(&fleet.vm),
         false => definition::instance_options(&traits, &fleet.vm),
     };
@@ -170,16 +170,19 @@ pub(super) async fn put(
             .await?;
     }
     // The model keeps its image, and so the line that belongs to it.
-    if let Some(line) = known.as_ref().and_then(|members| members.user_data.line()) {
+    if let Some(line) = observed_set
+        .as_ref()
+        .and_then(|members| members.user_data.line())
+    {
         let all = UserData::of_text(fleet.vm.user_data.as_deref()).with_line(Some(line), &doing)?;
         fleet.vm.user_data = Some(String::from_utf8_lossy(&all).into_owned());
     }
     let call = options::uniform_set(call, &fleet, traits.plan.as_ref());
-    let known = known.as_ref().map(|members| &members.set);
-    let made = inner.put(known, call, MAKING, &doing).await;
-    made.map_err(|error| match &wanted.first {
+    let observed_set = observed_set.as_ref().map(|members| &members.set);
+    let result = inner.put(observed_set, call, MAKING, &doing).await;
+    result.map_err(|error| match &desired_set.first {
         _ if error.kind == ErrorKind::Transient => retry_later(error),
-        Some(first) => explain_missing_image(error, first, &wanted.region),
+        Some(first) => explain_missing_image(error, first, &desired_set.region),
         None => error,
     })
 }
@@ -246,7 +249,7 @@ impl UniformSet<'_> {
         };
         let name = member.map(|member| members.name(&member.seen.id));
         let name = name.unwrap_or_default();
-        let (health, said) = self
+        let (health, health_detail) = self
             .inner
             .probes
             .health_of(&name, phase == ProvisioningPhase::Running);
@@ -274,7 +277,7 @@ impl UniformSet<'_> {
             phase,
             health,
             note: match phase {
-                ProvisioningPhase::Running => said,
+                ProvisioningPhase::Running => health_detail,
                 _ => member.map(|one| one.trouble.clone()).unwrap_or_default(),
             },
             draining,
@@ -312,12 +315,12 @@ impl UniformSet<'_> {
             let runs = |member: &SetMember| id.is_some_and(|id| member.seen.runs(&id));
             member.is_some_and(runs)
         };
-        let found = match cell.way {
+        let current_image = match cell.way {
             InstanceTransition::Upgrading => images.first(),
             _ if member.is_none() => images.first(),
             _ => images.iter().find(has),
         };
-        found.cloned().unwrap_or_else(|| ImageRef {
+        current_image.cloned().unwrap_or_else(|| ImageRef {
             name: String::new(),
             version: String::new(),
             layers: Vec::new(),
@@ -359,15 +362,15 @@ impl UniformSet<'_> {
         let _ = join3(upgrade, join_all(settled), self.delete_leaving(members)).await;
     }
 
-    fn outcome(&self, doing: &str, done: Result<(), AzureError>) -> ProviderResult<()> {
+    fn outcome(&self, doing: &str, result: Result<(), AzureError>) -> ProviderResult<()> {
         let doing = || format!("{doing} of set {}", self.set.name);
-        done.map_err(|problem| provider_error(doing(), &problem))
+        result.map_err(|problem| provider_error(doing(), &problem))
     }
 
     /// Gives an instance the pools that its row asks for.
     async fn settle(&self, members: &SetMembers, cell: &InstanceRow, etag: String) {
-        let done = self.join_or_leave(members, cell).await;
-        let outcome = self.outcome("change the pools of an instance", done);
+        let result = self.join_or_leave(members, cell).await;
+        let outcome = self.outcome("change the pools of an instance", result);
         self.inner.record_outcome(&self.set.name, &etag, &outcome);
     }
 
@@ -412,8 +415,8 @@ impl UniformSet<'_> {
         if self.inner.rejection(set, &name).is_some() {
             return Ok(());
         }
-        let done = self.delete_machine(members, number).await;
-        let outcome = self.outcome(&format!("delete VM {number}"), done);
+        let result = self.delete_machine(members, number).await;
+        let outcome = self.outcome(&format!("delete VM {number}"), result);
         self.inner.record_outcome(set, &name, &outcome);
         outcome
     }
@@ -492,9 +495,9 @@ impl UniformSet<'_> {
     }
 
     async fn start_operation(&self, call: Result<ArmCall, AzureError>) -> Result<(), AzureError> {
-        let begun = self.inner.begin(&call?).await;
+        let begin_result = self.inner.begin(&call?).await;
         self.inner.looks.notify_changed(self.set.name.as_str());
-        begun.map(drop)
+        begin_result.map(drop)
     }
 
     /// Records and executes an operation, batched with concurrent ones. Returns the updated scale
@@ -521,8 +524,8 @@ impl UniformSet<'_> {
         };
         let batcher = self.inner.batchers.batcher_for(&self.set.name);
         let gathered = self.inner.clock.sleep(GATHER);
-        let written = batcher.write(pending, gathered, |together| self.write(together));
-        written.await.unwrap_or_else(|| {
+        let write_result = batcher.write(pending, gathered, |together| self.write(together));
+        write_result.await.unwrap_or_else(|| {
             Err(ProviderError {
                 kind: ErrorKind::Transient,
                 doing: describe_action(target, verb),
@@ -540,7 +543,7 @@ impl UniformSet<'_> {
             };
             let mut draft =
                 TableDraft::new(members.table.clone(), &members.standings, members.busy);
-            let mut noted = Vec::new();
+            let mut accepted_orders = Vec::new();
             let mut line = members.user_data.line().map(str::to_owned);
             for (pending, tell) in errands {
                 let order = &pending.order;
@@ -555,14 +558,14 @@ impl UniformSet<'_> {
                     line.clone_from(&pending.line);
                 }
                 match recorded {
-                    Ok(()) => noted.push((pending, tell)),
+                    Ok(()) => accepted_orders.push((pending, tell)),
                     Err(refusal) => {
                         let error = rejection_error(&pending, refusal);
                         reply_to_all(vec![(pending, tell)], |_| Err(error.clone()));
                     }
                 }
             }
-            if noted.is_empty() {
+            if accepted_orders.is_empty() {
                 return;
             }
             match self.commit_draft(&members, &draft, line.as_deref()).await {
@@ -571,14 +574,16 @@ impl UniformSet<'_> {
                         table: draft.table,
                         ..SetMembers::clone(&members)
                     };
-                    return self.execute_operations(Arc::new(next), noted).await;
+                    return self
+                        .execute_operations(Arc::new(next), accepted_orders)
+                        .await;
                 }
                 Err(error) if matches!(error.kind, ErrorKind::Conflict { .. }) => {
                     conflict = error.reason;
-                    errands = noted;
+                    errands = accepted_orders;
                 }
                 Err(error) => {
-                    return reply_to_all(noted, |pending| {
+                    return reply_to_all(accepted_orders, |pending| {
                         let doing = pending.doing.clone();
                         Err(ProviderError {
                             doing,
@@ -603,8 +608,8 @@ impl UniformSet<'_> {
         let RowOperation::Replace { image } = &order.row_operation else {
             return false;
         };
-        let found = self.member_with(members, order.slot, image);
-        found.is_some_and(|(row, _)| row.mark != order.mark)
+        let member = self.member_with(members, order.slot, image);
+        member.is_some_and(|(row, _)| row.mark != order.mark)
     }
 
     /// Writes a draft if it has changes, on condition that the set is unchanged since it was read.
@@ -647,10 +652,10 @@ impl UniformSet<'_> {
             image: image.filter(|id| !id.eq_ignore_ascii_case(&members.model)),
         };
         let call = change.patch(&inner.scope, &set.name).if_match(&*set.etag);
-        let written = inner
+        let write_result = inner
             .start_operation(set.name.as_str(), &doing, Ok(call))
             .await;
-        written.map(drop).map_err(|error| match model {
+        write_result.map(drop).map_err(|error| match model {
             Some(image) => explain_missing_image(error, image, &set.region),
             None => error,
         })
@@ -663,7 +668,7 @@ impl UniformSet<'_> {
         let deleted = self.delete_leaving(&members).await;
         let all = errands.into_iter().map(|(pending, tell)| async {
             let cell = members.table.cells.get(&pending.order.slot);
-            let done = match (&pending.order.row_operation, cell) {
+            let result = match (&pending.order.row_operation, cell) {
                 (RowOperation::Replace { .. }, Some(cell))
                     if cell.way == InstanceTransition::Upgrading =>
                 {
@@ -674,13 +679,13 @@ impl UniformSet<'_> {
                 }
                 _ => Ok(()),
             };
-            let done = match &pending.order.row_operation {
+            let result = match &pending.order.row_operation {
                 RowOperation::Delete => deleted.clone(),
-                _ => done.map_err(|problem| provider_error(&*pending.doing, &problem)),
+                _ => result.map_err(|problem| provider_error(&*pending.doing, &problem)),
             };
-            let done = done.map_err(retry_later);
+            let result = result.map_err(retry_later);
             reply_to_all(vec![(pending, tell)], |_| {
-                done.clone().map(|()| members.clone())
+                result.clone().map(|()| members.clone())
             });
         });
         join_all(all).await;
@@ -713,11 +718,11 @@ impl UniformSet<'_> {
         verb: &str,
     ) -> ProviderResult<InstanceObservation> {
         let slot = target.id.parse().ok();
-        let found = slot.and_then(|slot| {
+        let instance = slot.and_then(|slot| {
             let cell = members.table.cells.get(&slot)?;
             self.instance(members, slot, cell)
         });
-        found.ok_or_else(|| instance_not_found(target, verb))
+        instance.ok_or_else(|| instance_not_found(target, verb))
     }
 }
 

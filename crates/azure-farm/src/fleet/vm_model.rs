@@ -98,22 +98,25 @@ impl VmModel {
 }
 
 /// The first key whose new value cannot be applied to a set that the farm created.
-pub(super) fn fixed_key(known: &ObservedSet, wanted: &DesiredSet) -> Option<&'static str> {
-    let (old, new) = (&known.record.machines, &wanted.record.machines);
+pub(super) fn fixed_key(
+    observed_set: &ObservedSet,
+    desired_set: &DesiredSet,
+) -> Option<&'static str> {
+    let (old, new) = (&observed_set.record.machines, &desired_set.record.machines);
     if old.zones.iter().any(|zone| !new.zones.contains(zone)) {
         return Some("azure.zones");
     }
-    if !known.record.is_uniform() || !wanted.record.is_uniform() {
+    if !observed_set.record.is_uniform() || !desired_set.record.is_uniform() {
         return None;
     }
-    let (model, vm) = (&known.model, &wanted.options.vm);
+    let (model, vm) = (&observed_set.model, &desired_set.options.vm);
     let differs =
         |own: Option<&String>, new: &str| own.is_some_and(|own| !own.eq_ignore_ascii_case(new));
     let network = |subnet: &str| {
         let subnet = subnet.to_lowercase();
         subnet.split("/subnets/").next().map(str::to_owned)
     };
-    let retyped = wanted.options.data_disks.iter().any(|disk| {
+    let retyped = desired_set.options.data_disks.iter().any(|disk| {
         let kind = disk.storage_account_type.as_deref();
         let own = model.data_disk_types.get(&disk.lun.into());
         differs(own, kind.unwrap_or(DEFAULT_DISK_TYPE))

@@ -65,25 +65,25 @@ impl PublishJob<'_> {
         traits: &ImageTraits,
         routes: &BTreeSet<CopyRoute>,
     ) -> FastCopies {
-        let made = join_all(routes.iter().map(|route| self.try_route(traits, *route))).await;
+        let results = join_all(routes.iter().map(|route| self.try_route(traits, *route))).await;
         FastCopies {
             region: self.region.clone(),
-            routes: made.into_iter().flatten().collect(),
+            routes: results.into_iter().flatten().collect(),
             of_image: self.image_obstacles(traits),
         }
     }
 
     async fn try_route(&self, traits: &ImageTraits, route: CopyRoute) -> Option<CopyRoute> {
-        let made = self.make_copy(traits, route).await;
-        self.count(route, made.is_ok());
-        match &made {
+        let result = self.make_copy(traits, route).await;
+        self.count(route, result.is_ok());
+        match &result {
             Ok(()) => self.log_line(format!("{route} is ready in {}", self.region)),
             Err(error) => self.log_line(format!(
                 "warning: using the full replica instead of {route} (`publish.azure.fastCopy: false` skips the attempt): {}",
                 reason_of(error)
             )),
         }
-        made.ok().map(|()| route)
+        result.ok().map(|()| route)
     }
 
     /// Leaves the fast copies of all attempts to the cleanup loop.
@@ -183,31 +183,39 @@ impl PublishJob<'_> {
     /// Reads before it writes the record, so that no record lists what the role cannot read.
     async fn ensure(
         &self,
-        wanted: &WantedResource<'_>,
+        desired_resource: &WantedResource<'_>,
         traits: &ImageTraits,
     ) -> Result<(), AttemptError> {
         let (ask, clock) = (&self.copies.ask, &self.copies.clock);
-        let doing = format!("make {}", wanted.what);
+        let doing = format!("make {}", desired_resource.what);
         let end = clock.monotonic() + STEP_LIMIT;
-        while let Some(found) = ask.get_optional(&doing, Ok(wanted.put.read_call())).await? {
-            self.check_owner(&found)?;
-            match state_of(&found) {
-                "Succeeded" => return self.record_route(wanted.route, traits).await,
+        while let Some(existing) = ask
+            .get_optional(&doing, Ok(desired_resource.put.read_call()))
+            .await?
+        {
+            self.check_owner(&existing)?;
+            match state_of(&existing) {
+                "Succeeded" => return self.record_route(desired_resource.route, traits).await,
                 _ if clock.monotonic() >= end => {
                     return Err(AttemptError::errored(format!("{doing}: timed out")));
                 }
                 "Failed" | "Canceled" => {
-                    let delete = ArmCall::new(http::Method::DELETE, &*wanted.put.target);
+                    let delete = ArmCall::new(http::Method::DELETE, &*desired_resource.put.target);
                     ask.run_to_completion(&doing, Ok(delete), STEP_LIMIT)
                         .await?;
                 }
                 _ => clock.sleep(self.copies.pause).await,
             }
         }
-        self.record_route(wanted.route, traits).await?;
-        ask.run_expecting(&doing, Ok(wanted.put.clone()), wanted.usual, STEP_LIMIT)
-            .await
-            .map(drop)
+        self.record_route(desired_resource.route, traits).await?;
+        ask.run_expecting(
+            &doing,
+            Ok(desired_resource.put.clone()),
+            desired_resource.usual,
+            STEP_LIMIT,
+        )
+        .await
+        .map(drop)
     }
 
     async fn record_route(
@@ -229,8 +237,8 @@ impl PublishJob<'_> {
         while clock.monotonic() < end {
             let call = self.shallow_name();
             let call = call.and_then(|name| self.definition.get_version(&name));
-            let found = ask.get_optional("read the shallow version", call).await?;
-            match galleries::copies(&found.unwrap_or_default()).remove(&self.region) {
+            let shallow_version = ask.get_optional("read the shallow version", call).await?;
+            match galleries::copies(&shallow_version.unwrap_or_default()).remove(&self.region) {
                 Some(RegionReplica::Replicating(_)) => clock.sleep(self.copies.pause).await,
                 Some(RegionReplica::Failed(why)) => return Err(AttemptError::errored(why)),
                 _ => return Ok(()),

@@ -27,9 +27,9 @@ impl PublishJob<'_> {
 
     /// Makes the replica or waits for one that is being made, and then deletes its source.
     pub(super) async fn complete_replica(&self, traits: &ImageTraits) -> Result<(), AttemptError> {
-        let made = self.ensure_version(traits).await;
-        self.count(CopyRoute::FullReplica, made.is_ok());
-        made?;
+        let result = self.ensure_version(traits).await;
+        self.count(CopyRoute::FullReplica, result.is_ok());
+        result?;
         // The version has its own copy of the bytes.
         let (ask, scope) = (&self.copies.ask, &self.copies.scope);
         if traits.offers_trusted_launch() {
@@ -110,7 +110,7 @@ impl PublishJob<'_> {
     }
 
     fn configure_replicas(&self, version: &mut Value, regions: &[String]) {
-        let wanted = &self.copy.azure.gallery;
+        let gallery_options = &self.copy.azure.gallery;
         for (index, region) in regions.iter().enumerate() {
             let target = &mut version["properties"]["publishingProfile"]["targetRegions"][index];
             if let Some(id) = self.encryption_set(region) {
@@ -118,8 +118,8 @@ impl PublishJob<'_> {
             }
             // No VM boots from the replica that Azure requires in the region of the source.
             if *region == self.region {
-                target["regionalReplicaCount"] = json!(wanted.replica_count.unwrap_or(1));
-                if let Some(kind) = &wanted.storage_account_type {
+                target["regionalReplicaCount"] = json!(gallery_options.replica_count.unwrap_or(1));
+                if let Some(kind) = &gallery_options.storage_account_type {
                     target["storageAccountType"] = json!(kind);
                 }
             }

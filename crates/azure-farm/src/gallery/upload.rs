@@ -73,7 +73,7 @@ impl PublishJob<'_> {
     /// such disk. A disk is deleted if its upload was closed or Azure grants no second SAS.
     async fn resume_upload(&self) -> Result<Option<Option<Value>>, AttemptError> {
         let scope = &self.copies.scope;
-        let Some(found) = self
+        let Some(existing) = self
             .copies
             .ask
             .get_optional("read the disk", disks::get(scope, &self.disk))
@@ -81,7 +81,7 @@ impl PublishJob<'_> {
         else {
             return Ok(None);
         };
-        let state = found
+        let state = existing
             .pointer("/properties/diskState")
             .and_then(Value::as_str);
         if matches!(state, Some("ReadyToUpload" | "ActiveUpload")) {

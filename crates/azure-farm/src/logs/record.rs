@@ -103,17 +103,17 @@ impl ChangeRecorder {
     }
 
     /// Whether this phase has not been exported yet.
-    fn is_new_phase(&mut self, name: &str, phase: &str, ended: bool) -> bool {
-        let known = self.phases.get(name).is_some_and(|told| told == phase);
-        if ended {
+    fn is_new_phase(&mut self, name: &str, phase: &str, is_ended: bool) -> bool {
+        let is_reported = self.phases.get(name).is_some_and(|told| told == phase);
+        if is_ended {
             self.phases.remove(name);
-        } else if !known {
+        } else if !is_reported {
             if self.phases.len() >= REMEMBERED {
                 self.phases.pop_first();
             }
             self.phases.insert(name.to_owned(), phase.to_owned());
         }
-        !known
+        !is_reported
     }
 
     /// The records for a change that was received at `now`.
@@ -214,8 +214,8 @@ impl ChangeRecorder {
                     .with("Details", json!({"attempts": task.attempts.len()})),
             );
             // Steps that never started get no record.
-            let told = task.steps.iter().zip(0..);
-            for (step, place) in told.filter(|(step, _)| step.phase != "pending") {
+            let steps = task.steps.iter().zip(0..);
+            for (step, place) in steps.filter(|(step, _)| step.phase != "pending") {
                 let by = task
                     .attempts
                     .iter()

@@ -8,8 +8,9 @@ use super::PlannedResources;
 /// Reduces the list of SKUs to the capabilities of each VM size, by its name in lower case.
 pub(super) fn catalog(skus: &[Value]) -> Value {
     let size = |sku: &Value| {
-        let listed = sku["capabilities"].as_array()?.iter();
-        let pairs = listed.filter_map(|one| Some((one["name"].as_str()?, one["value"].clone())));
+        let capabilities = sku["capabilities"].as_array()?.iter();
+        let pairs =
+            capabilities.filter_map(|one| Some((one["name"].as_str()?, one["value"].clone())));
         Some((
             sku["name"].as_str()?.to_lowercase(),
             pairs.collect::<Value>(),
@@ -35,8 +36,8 @@ pub(super) fn image_problem(planned: &PlannedResources<'_>) -> Option<String> {
             "the image requires Trusted Launch: remove `{key}.securityType`"
         )),
         _ => {
-            let (wanted, needed) = (vm.os_disk.disk_size_gb?, image.size_gb?);
-            (u64::from(wanted) < needed)
+            let (requested_gb, needed) = (vm.os_disk.disk_size_gb?, image.size_gb?);
+            (u64::from(requested_gb) < needed)
                 .then(|| format!("the image needs {needed} GiB: raise `{key}.osDisk.diskSizeGB`"))
         }
     }
@@ -81,14 +82,14 @@ fn size_problem(size: &Value, planned: &PlannedResources<'_>) -> Option<String> 
         ..
     } = planned;
     let lacks = |capability: &str, any_of: &str| {
-        let wanted = |one: &str| {
+        let is_accepted = |one: &str| {
             any_of
                 .split(',')
                 .any(|own| own.trim().eq_ignore_ascii_case(one.trim()))
         };
         size[capability]
             .as_str()
-            .is_some_and(|offered| !offered.split(',').any(wanted))
+            .is_some_and(|offered| !offered.split(',').any(is_accepted))
     };
     let number = |capability: &str| size[capability].as_str()?.parse::<u64>().ok();
     for (capability, what, own) in [

@@ -128,10 +128,10 @@ impl ReadinessChecks {
         scope: &str,
         actions: &BTreeSet<&'static str>,
     ) -> Result<Vec<&'static str>, AzureError> {
-        let listed = self
+        let permissions = self
             .list(&groups::permissions_on(scope), MAX_AGE, Some)
             .await?;
-        let is_denied = |action: &&str| !groups::allows(elements(&listed), action);
+        let is_denied = |action: &&str| !groups::allows(elements(&permissions), action);
         Ok(actions.iter().copied().filter(is_denied).collect())
     }
 }

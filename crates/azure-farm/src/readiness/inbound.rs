@@ -79,8 +79,8 @@ fn text(value: &Value) -> &str {
 fn part<'b>(balancer: &'b Value, list: &str, reference: &Value) -> Option<&'b Value> {
     let id = reference["id"].as_str()?;
     let mut parts = elements(&balancer["properties"][list]).iter();
-    let found = parts.find(|part| text(&part["id"]).eq_ignore_ascii_case(id))?;
-    Some(&found["properties"])
+    let matching_part = parts.find(|part| text(&part["id"]).eq_ignore_ascii_case(id))?;
+    Some(&matching_part["properties"])
 }
 
 /// The port on which a rule's traffic reaches an instance; `None` if it covers all ports.

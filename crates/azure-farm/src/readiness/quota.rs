@@ -109,7 +109,7 @@ impl RegionQuotas {
     }
 
     fn judge(&self, azure: &AzureInstances, demand: InstanceDemand) -> Option<FleetFinding> {
-        let (wanted, existing) = (demand.wanted, demand.existing);
+        let (desired_count, existing) = (demand.wanted, demand.existing);
         // A Uniform set upgrades its instances in place, which needs no new VM.
         let creates = existing == 0 || azure.orchestration == OrchestrationMode::Flexible;
         if let Some(problem) = self.unavailable(&azure.size, &azure.zones) {
@@ -121,25 +121,25 @@ impl RegionQuotas {
         let SizeRoom { machines, limit } = self.room(&azure.size, azure.spot, existing)?;
         // A fleet that only cannot grow may still replace the instances that it has.
         let needed = if existing == 0 {
-            wanted
+            desired_count
         } else {
-            existing.min(wanted)
+            existing.min(desired_count)
         };
-        if demand.runs_commands && machines >= wanted {
+        if demand.runs_commands && machines >= desired_count {
             // The temporary VM is never a Spot VM, and Spot VMs have a quota of their own.
             let (regular, own) = if azure.spot {
                 (0, 0)
             } else {
-                (wanted, existing)
+                (desired_count, existing)
             };
             let SizeRoom { machines, limit } = self.room(&azure.size, false, own)?;
             let problem = format!("the quota has no room for the VM of a hook or job ({limit})");
             return (machines <= regular)
                 .then(|| FleetFinding::warning(problem, "request quota for one more VM"));
         }
-        (machines < wanted).then(|| FleetFinding {
+        (machines < desired_count).then(|| FleetFinding {
             blocks: creates && machines < needed,
-            problem: format!("the quota allows {machines} of {wanted} instances ({limit})"),
+            problem: format!("the quota allows {machines} of {desired_count} instances ({limit})"),
             fix: "request a higher quota, or change `azure.size` or `count`".to_owned(),
         })
     }

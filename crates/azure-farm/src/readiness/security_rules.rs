@@ -74,10 +74,10 @@ fn is_everything(prefix: &str) -> bool {
     matches!(prefix, "*" | "0.0.0.0/0")
 }
 
-fn has(rule: &Value, name: &str, wanted: &str) -> bool {
+fn has(rule: &Value, name: &str, expected: &str) -> bool {
     rule[name]
         .as_str()
-        .is_some_and(|own| own.eq_ignore_ascii_case(wanted))
+        .is_some_and(|own| own.eq_ignore_ascii_case(expected))
 }
 
 /// The values of a property that has a singular and a plural form.

@@ -25,9 +25,12 @@ pub const LARGEST_WRITE: u64 = 4 << 20;
 const MOST_LISTS: usize = 10_000;
 
 /// Redirects a request from the generated client to the SAS URL.
-fn to_sas_request(link: &SasUrl, asked: &azure_core::Request) -> Result<HttpRequest, AzureError> {
-    let query = asked.url().query().unwrap_or_default();
-    to_http_request(link.signed_url(query), asked)
+fn to_sas_request(
+    link: &SasUrl,
+    sdk_request: &azure_core::Request,
+) -> Result<HttpRequest, AzureError> {
+    let query = sdk_request.url().query().unwrap_or_default();
+    to_http_request(link.signed_url(query), sdk_request)
 }
 
 /// Creates an empty page blob in a storage account. A managed disk's blob already exists.
@@ -40,9 +43,10 @@ pub async fn create(
     size: u64,
     within: Duration,
 ) -> Result<(), AzureError> {
-    let asked = capture_blob_request(|blob| blob.put_page_blob(u128::from(size)).into_future())?;
+    let sdk_request =
+        capture_blob_request(|blob| blob.put_page_blob(u128::from(size)).into_future())?;
     storage
-        .send(&to_sas_request(link, &asked)?, within)
+        .send(&to_sas_request(link, &sdk_request)?, within)
         .await
         .map(drop)
 }
@@ -65,17 +69,21 @@ pub async fn put_page(
     let range = BA512Range::new(span.from, span.until - 1);
     let range = range.map_err(|error| bad(error.to_string()))?;
     let sum: [u8; 16] = Md5::digest(&bytes).into();
-    let asked = capture_blob_request(|blob| {
+    let sdk_request = capture_blob_request(|blob| {
         blob.put_page(range, bytes.clone())
             .hash(Hash::MD5(sum))
             .into_future()
     })?;
-    match storage.send(&to_sas_request(link, &asked)?, within).await {
+    match storage
+        .send(&to_sas_request(link, &sdk_request)?, within)
+        .await
+    {
         // Azure does not document whether the upload endpoint of a managed disk takes the header.
         Err(problem) if matches!(&*problem.code, "UnsupportedHeader" | "InvalidHeaderValue") => {
-            let asked = capture_blob_request(|blob| blob.put_page(range, bytes).into_future())?;
+            let sdk_request =
+                capture_blob_request(|blob| blob.put_page(range, bytes).into_future())?;
             storage
-                .send(&to_sas_request(link, &asked)?, within)
+                .send(&to_sas_request(link, &sdk_request)?, within)
                 .await
                 .map(drop)
         }
@@ -103,9 +111,9 @@ pub(super) async fn list(
     link: &SasUrl,
     within: Duration,
 ) -> Result<(Vec<ByteSpan>, u64), AzureError> {
-    let asked = capture_blob_request(|blob| blob.get_page_ranges().into_future())?;
-    let first = to_sas_request(link, &asked)?;
-    let mut found = Vec::new();
+    let sdk_request = capture_blob_request(|blob| blob.get_page_ranges().into_future())?;
+    let first = to_sas_request(link, &sdk_request)?;
+    let mut spans = Vec::new();
     let mut marker: Option<String> = None;
     for _ in 0..MOST_LISTS {
         let mut request = first.clone();
@@ -115,19 +123,19 @@ pub(super) async fn list(
         }
         let reply = storage.send(&request, within).await?;
         let body = String::from_utf8_lossy(&reply.body);
-        marker = read_list(&body, &mut found)?;
+        marker = read_list(&body, &mut spans)?;
         if marker.is_none() {
             let size = reply.headers.get("x-ms-blob-content-length");
             let size = size.and_then(|size| size.to_str().ok()?.parse().ok());
             let size = size.ok_or_else(|| unreadable("a page list without the blob's size"))?;
-            return Ok((normalize_spans(found), size));
+            return Ok((normalize_spans(spans), size));
         }
     }
     Err(unreadable("an endless page list"))
 }
 
 /// Parses one part of a page list and returns the continuation marker.
-fn read_list(body: &str, found: &mut Vec<ByteSpan>) -> Result<Option<String>, AzureError> {
+fn read_list(body: &str, spans: &mut Vec<ByteSpan>) -> Result<Option<String>, AzureError> {
     if !body.contains("<PageList") {
         return Err(unreadable("an invalid page list"));
     }
@@ -140,7 +148,7 @@ fn read_list(body: &str, found: &mut Vec<ByteSpan>) -> Result<Option<String>, Az
         match (number("Start"), number("End")) {
             (Some(from), Some(last)) if last >= from => {
                 let until = last + 1;
-                found.push(ByteSpan { from, until });
+                spans.push(ByteSpan { from, until });
             }
             _ => return Err(unreadable("a page range without an end")),
         }

@@ -40,19 +40,19 @@ impl ByteSpan {
 #[must_use]
 pub fn runs(at: u64, window: &[u8]) -> Vec<ByteSpan> {
     const ZEROS: [u8; 512] = [0; 512];
-    let mut found: Vec<ByteSpan> = Vec::new();
+    let mut spans: Vec<ByteSpan> = Vec::new();
     let mut from = at;
     for page in window.chunks(512) {
         let until = from + page.len() as u64;
         if page != &ZEROS[..page.len()] {
-            match found.last_mut() {
+            match spans.last_mut() {
                 Some(last) if from - last.until < BLOCK => last.until = until,
-                _ => found.push(ByteSpan { from, until }),
+                _ => spans.push(ByteSpan { from, until }),
             }
         }
         from = until;
     }
-    join(found)
+    join(spans)
 }
 
 /// Merges runs across the smallest gaps, as long as that is worthwhile.

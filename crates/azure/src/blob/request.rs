@@ -43,8 +43,8 @@ impl BlobAccess {
             }
             let agent = HeaderValue::from_static(AGENT);
             request.headers.insert(USER_AGENT, agent);
-            let asked = self.wire.ask(&request);
-            let problem = match timeout(&*self.clock, patience.attempt(), asked).await {
+            let response = self.wire.ask(&request);
+            let problem = match timeout(&*self.clock, patience.attempt(), response).await {
                 Ok(Ok(reply)) if reply.succeeded() => return Ok(reply),
                 Ok(Ok(reply)) => AzureError::from_response(&reply),
                 Ok(Err(broken)) => AzureError::from_transport_error(&broken),

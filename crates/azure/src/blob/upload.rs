@@ -136,8 +136,8 @@ pub async fn upload(
     if size < PAGE + FOOTER || !size.is_multiple_of(PAGE) {
         return Err(UploadError::Size { size });
     }
-    let asked = page_ranges(storage, link, options.within).await;
-    let there = asked.map_err(refused("cannot list the blob's pages"))?;
+    let ranges_result = page_ranges(storage, link, options.within).await;
+    let there = ranges_result.map_err(refused("cannot list the blob's pages"))?;
     let shared = UploadState {
         storage,
         link,
@@ -159,8 +159,8 @@ pub async fn upload(
     shared.upload_window(footer).await?;
     let (mut sent, planned) = shared.done.into_inner().unwrap_or_default();
     let planned = normalize_spans(planned);
-    let asked = page_ranges(storage, link, options.within).await;
-    let there = asked.map_err(refused("cannot list the blob's pages"))?;
+    let ranges_result = page_ranges(storage, link, options.within).await;
+    let there = ranges_result.map_err(refused("cannot list the blob's pages"))?;
     compare(&planned, &there)?;
     if options.verify == VerifyMode::Bytes {
         let parts: Vec<ByteSpan> = planned.iter().flat_map(|span| pieces(*span)).collect();
@@ -214,21 +214,21 @@ impl UploadState<'_> {
         let bytes = self.source.read(window).await;
         let bytes = bytes.map_err(|error| UploadError::Source { at, error })?;
         for run in runs(at, &bytes) {
-            let kept = covers(self.there, run);
-            if !kept {
+            let is_present = covers(self.there, run);
+            if !is_present {
                 let index = |byte: u64| usize::try_from(byte - at).unwrap_or(usize::MAX);
                 let part = bytes.slice(index(run.from)..index(run.until));
                 put_page(self.storage, self.link, run, part, self.options.within)
                     .await
                     .map_err(refused("cannot write pages"))?;
             }
-            let mut done = self
+            let mut totals = self
                 .done
                 .lock()
                 .unwrap_or_else(std::sync::PoisonError::into_inner);
-            let (sent, planned) = &mut *done;
+            let (sent, planned) = &mut *totals;
             planned.push(run);
-            match kept {
+            match is_present {
                 true => sent.kept += run.len(),
                 false => {
                     sent.parts += 1;

@@ -100,14 +100,14 @@ impl VmSize {
             return None;
         }
         let list = |path: &str| {
-            let found = element.pointer(path).and_then(Value::as_array);
-            found.into_iter().flatten()
+            let field = element.pointer(path).and_then(Value::as_array);
+            field.into_iter().flatten()
         };
         let here = |at: &str| normalize_region(at) == normalize_region(region);
-        let capability = |wanted: &str| {
-            let mut known = list("/capabilities");
-            let found = known.find(|one| text(one, "/name") == Some(wanted))?;
-            text(found, "/value")
+        let capability = |capability_name: &str| {
+            let mut capabilities = list("/capabilities");
+            let field = capabilities.find(|one| text(one, "/name") == Some(capability_name))?;
+            text(field, "/value")
         };
         let place = list("/locationInfo").find(|one| text(one, "/location").is_some_and(here))?;
         let zones = place.get("zones").and_then(Value::as_array);
@@ -137,8 +137,8 @@ impl VmSize {
 }
 
 fn texts(list: Option<&Vec<Value>>) -> BTreeSet<String> {
-    let found = list.into_iter().flatten().filter_map(Value::as_str);
-    found.map(str::to_owned).collect()
+    let strings = list.into_iter().flatten().filter_map(Value::as_str);
+    strings.map(str::to_owned).collect()
 }
 
 #[cfg(test)]

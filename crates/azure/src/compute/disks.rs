@@ -84,11 +84,11 @@ pub fn grant(
         DiskAccess::Read => models::grant_access_data::Access::Read,
         DiskAccess::Write => models::grant_access_data::Access::Write,
     };
-    let wanted = models::GrantAccessData::new(access, seconds);
+    let grant_request = models::GrantAccessData::new(access, seconds);
     let call = capture_call(|client| {
         let disks = client.disks_client();
         disks
-            .grant_access(&scope.subscription, &scope.group, name, wanted)
+            .grant_access(&scope.subscription, &scope.group, name, grant_request)
             .send()
     })?;
     Ok(call.idempotent())

@@ -217,7 +217,7 @@ pub enum RegionReplica {
 pub fn copies(version: &Value) -> BTreeMap<String, RegionReplica> {
     let summary = version.pointer("/properties/replicationStatus/summary");
     let summary = summary.and_then(Value::as_array);
-    let mut found = BTreeMap::new();
+    let mut copies = BTreeMap::new();
     for one in summary.into_iter().flatten() {
         let state = super::text(one, "/state").unwrap_or_default();
         let copy = match state {
@@ -233,14 +233,14 @@ pub fn copies(version: &Value) -> BTreeMap<String, RegionReplica> {
             other => RegionReplica::Unknown(other.to_owned()),
         };
         let region = super::text(one, "/region").unwrap_or_default();
-        found.insert(normalize_region(region), copy);
+        copies.insert(normalize_region(region), copy);
     }
-    found
+    copies
 }
 
 /// Normalizes a region name: `West Europe` becomes `westeurope`.
 #[must_use]
 pub fn normalize_region(region: &str) -> String {
-    let kept = region.chars().filter(|c| !c.is_whitespace());
-    kept.collect::<String>().to_ascii_lowercase()
+    let characters = region.chars().filter(|c| !c.is_whitespace());
+    characters.collect::<String>().to_ascii_lowercase()
 }

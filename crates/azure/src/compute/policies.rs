@@ -37,14 +37,15 @@ pub fn unmet(restrictions: &Value, tags: &BTreeMap<String, String>) -> Vec<Strin
         let Some(name) = text(field, "/field").and_then(|name| name.strip_prefix("tags.")) else {
             continue;
         };
-        let given = tags.iter().find(|(tag, _)| tag.eq_ignore_ascii_case(name));
+        let tag_entry = tags.iter().find(|(tag, _)| tag.eq_ignore_ascii_case(name));
         // A policy with a default value sets the tag itself.
         let denies = |rule: &&Value| rule["result"] == "Required" && rule["defaultValue"].is_null();
         for rule in items(&field["restrictions"]).filter(denies) {
             let values: Vec<&str> = items(&rule["values"]).filter_map(Value::as_str).collect();
-            let is_given = |one: &&str| given.is_some_and(|tag| tag.1.eq_ignore_ascii_case(one));
+            let is_given =
+                |one: &&str| tag_entry.is_some_and(|tag| tag.1.eq_ignore_ascii_case(one));
             if values.is_empty() {
-                unmet.extend(given.is_none().then(|| format!("`{name}`")));
+                unmet.extend(tag_entry.is_none().then(|| format!("`{name}`")));
             } else if !values.iter().any(is_given) {
                 unmet.push(format!("`{name}` ({})", values.join(" or ")));
             }

@@ -62,11 +62,12 @@ pub fn get(scope: &GroupScope, name: &ArmName) -> Result<ArmCall, AzureError> {
 
 /// Requests a read-only SAS URL for a snapshot. [`super::disks::link`] extracts it from the result.
 pub fn grant(scope: &GroupScope, name: &ArmName, seconds: i32) -> Result<ArmCall, AzureError> {
-    let wanted = models::GrantAccessData::new(models::grant_access_data::Access::Read, seconds);
+    let grant_request =
+        models::GrantAccessData::new(models::grant_access_data::Access::Read, seconds);
     let call = capture_call(|client| {
         let snapshots = client.snapshots_client();
         snapshots
-            .grant_access(&scope.subscription, &scope.group, name, wanted)
+            .grant_access(&scope.subscription, &scope.group, name, grant_request)
             .send()
     })?;
     Ok(call.idempotent())

@@ -39,8 +39,8 @@ impl ImageTraits {
         let first = |paths: &[&str]| paths.iter().find_map(|path| text(properties, path));
         let feature = |name: &str, of_disk: &str, default: &str| {
             let mut features = properties["features"].as_array().into_iter().flatten();
-            let listed = features.find(|one| one["name"] == name);
-            let value = listed.and_then(|one| text(one, "/value"));
+            let feature_entry = features.find(|one| one["name"] == name);
+            let value = feature_entry.and_then(|one| text(one, "/value"));
             Some(
                 value
                     .or_else(|| first(&[of_disk]))

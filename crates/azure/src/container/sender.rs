@@ -228,8 +228,8 @@ impl ContainerSender {
                 Ok(token)
             }
             ContainerAuthorization::SasFile(path) => {
-                let known = self.lock_signature().clone();
-                let signature = match known {
+                let cached_signature = self.lock_signature().clone();
+                let signature = match cached_signature {
                     Some(signature) => signature,
                     None => {
                         let read = Arc::new(read_signature(path).await?);

@@ -69,9 +69,11 @@ impl AudienceSlot {
 
     /// The cached token if it is still valid, and whether it should be renewed.
     fn valid_token(&self, now: Duration) -> Option<(Arc<Secret<String>>, bool)> {
-        let kept = self.lock_token();
-        let kept = kept.as_ref().filter(|kept| now < kept.end)?;
-        Some((kept.bearer.clone(), now >= kept.renew))
+        let cached_token = self.lock_token();
+        let cached_token = cached_token
+            .as_ref()
+            .filter(|cached_token| now < cached_token.end)?;
+        Some((cached_token.bearer.clone(), now >= cached_token.renew))
     }
 }
 
@@ -92,8 +94,8 @@ impl TokenCache {
     }
 
     fn slot(&self, audience: &str) -> Arc<AudienceSlot> {
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.entry(audience.to_owned()).or_default().clone()
+        let mut slots = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        slots.entry(audience.to_owned()).or_default().clone()
     }
 
     /// Returns a valid token.
@@ -103,11 +105,11 @@ impl TokenCache {
     pub async fn token(&self, audience: &str) -> Result<Arc<Secret<String>>, TokenFetchError> {
         let slot = self.slot(audience);
         let clock = &self.means.clock;
-        let (held, patience) = match slot.valid_token(clock.monotonic()) {
+        let (guard, patience) = match slot.valid_token(clock.monotonic()) {
             Some((bearer, false)) => return Ok(bearer),
             // Another caller is already renewing; use the current token.
             Some((bearer, true)) => match slot.asking.try_lock() {
-                Ok(held) => (held, GLANCE),
+                Ok(guard) => (guard, GLANCE),
                 Err(_) => return Ok(bearer),
             },
             None => (slot.asking.lock().await, WAIT),
@@ -132,8 +134,8 @@ impl TokenCache {
                 match slot.valid_token(now) {
                     Some((bearer, _)) => {
                         warn!(%error, audience, "Failed to renew a token; still using the old one.");
-                        if let Some(kept) = slot.lock_token().as_mut() {
-                            kept.renew = now + PAUSE;
+                        if let Some(cached_token) = slot.lock_token().as_mut() {
+                            cached_token.renew = now + PAUSE;
                         }
                         Ok(bearer)
                     }
@@ -141,7 +143,7 @@ impl TokenCache {
                 }
             }
         };
-        drop(held);
+        drop(guard);
         outcome
     }
 
@@ -164,10 +166,11 @@ impl TokenCache {
     /// Discards a rejected token, unless it has already been renewed.
     pub fn invalidate(&self, audience: &str, bearer: &Secret<String>) {
         let slot = self.slot(audience);
-        let mut kept = slot.lock_token();
-        let same = |kept: &CachedToken| kept.bearer.matches(bearer.expose().as_bytes());
-        if kept.as_ref().is_some_and(same) {
-            *kept = None;
+        let mut cached_token = slot.lock_token();
+        let same =
+            |cached_token: &CachedToken| cached_token.bearer.matches(bearer.expose().as_bytes());
+        if cached_token.as_ref().is_some_and(same) {
+            *cached_token = None;
         }
     }
 }

@@ -145,8 +145,8 @@ pub async fn fetch(
             client_id,
             secret_file,
         } => {
-            let known = secret("the client secret", secret_file).await?;
-            let proof = [("client_secret", known.as_str())];
+            let client_secret = secret("the client secret", secret_file).await?;
+            let proof = [("client_secret", client_secret.as_str())];
             (
                 DIRECTORY,
                 client_credentials_request(cloud, tenant, client_id, audience, &proof),
@@ -178,8 +178,8 @@ async fn request_token(
     let mut tries = TRIES.begin(now);
     tries.not_after(now + patience);
     loop {
-        let asked = timeout(&*means.clock, ONE_ASK, means.wire.ask(request)).await;
-        let broken = match asked {
+        let response = timeout(&*means.clock, ONE_ASK, means.wire.ask(request)).await;
+        let broken = match response {
             Ok(Ok(reply)) if reply.succeeded() => return Ok(reply),
             Ok(Ok(reply)) => Err(reply),
             Ok(Err(broken)) => Ok(broken),
@@ -296,14 +296,14 @@ struct TokenResponse {
 }
 
 fn read(reply: &HttpReply, means: &FetchContext) -> Option<EntraToken> {
-    let given: TokenResponse = serde_json::from_slice(&reply.body).ok()?;
-    if given.access_token.expose().is_empty() {
+    let response: TokenResponse = serde_json::from_slice(&reply.body).ok()?;
+    if response.access_token.expose().is_empty() {
         return None;
     }
-    let stated = number(&given.expires_in).map(Duration::from_secs);
+    let stated = number(&response.expires_in).map(Duration::from_secs);
     // `expires_in` counts from when the token was issued, and the metadata service returns cached
     // tokens. The expiry date is therefore authoritative, as far as the local clock is accurate.
-    let dated = number(&given.expires_on).map(|at| {
+    let dated = number(&response.expires_on).map(|at| {
         let now = means.clock.wall().0 / 1000;
         Duration::from_secs(at.saturating_sub(now)).max(SHORTEST_LIFE)
     });
@@ -313,7 +313,7 @@ fn read(reply: &HttpReply, means: &FetchContext) -> Option<EntraToken> {
         (None, None) => SHORTEST_LIFE,
     };
     Some(EntraToken {
-        bearer: given.access_token,
+        bearer: response.access_token,
         life,
     })
 }

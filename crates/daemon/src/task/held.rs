@@ -72,10 +72,10 @@ pub fn stop() -> CancellationToken {
 /// For destructors, which cannot wait. Without a runtime it is dropped.
 pub fn linger(ending: impl Future<Output = ()> + Send + 'static) {
     if tokio::runtime::Handle::try_current().is_ok() {
-        let held = current();
+        let held_resources = current();
         start(async move {
             ending.await;
-            drop(held);
+            drop(held_resources);
         });
     }
 }
@@ -83,9 +83,9 @@ pub fn linger(ending: impl Future<Output = ()> + Send + 'static) {
 /// Passes the caller's held resources to blocking work that is not started through
 /// [`super::TaskRegistry`].
 pub fn with_held_resources<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
-    let held = current();
-    move || match held {
-        Some(held) => HELD.sync_scope(held, work),
+    let held_resources = current();
+    move || match held_resources {
+        Some(held_resources) => HELD.sync_scope(held_resources, work),
         None => work(),
     }
 }

@@ -71,12 +71,13 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
         return Err(bad("its two partition tables differ".to_owned()));
     }
     let find = |kind, name| {
-        let found = partitions.iter().find(|partition| partition.is(kind));
-        let found = found.ok_or_else(|| bad(format!("it has no {name} partition")))?;
-        if found.start % MIB != 0 {
+        let partition_entry = partitions.iter().find(|partition| partition.is(kind));
+        let partition_entry =
+            partition_entry.ok_or_else(|| bad(format!("it has no {name} partition")))?;
+        if partition_entry.start % MIB != 0 {
             return Err(bad(format!("its {name} partition is not aligned to 1 MiB")));
         }
-        Ok(found)
+        Ok(partition_entry)
     };
     let boot = find(gpt::TYPE_ESP, "EFI system")?;
     let (loader, missing) =
@@ -92,9 +93,14 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
     };
     // A loader that is not a unified kernel image starts a signed chain, whose files must be next
     // to it.
-    if let (Some(wanted), Some(file)) = (SECTIONS.iter().find(|wanted| !has(wanted)), missing) {
+    if let (Some(required_section), Some(file)) = (
+        SECTIONS
+            .iter()
+            .find(|required_section| !has(required_section)),
+        missing,
+    ) {
         return Err(bad(format!(
-            "its boot loader has no {wanted}, and there is no {file} beside it"
+            "its boot loader has no {required_section}, and there is no {file} beside it"
         )));
     }
     let root = find(gpt::TYPE_ROOT_X86_64, "root")?;
@@ -103,8 +109,8 @@ pub fn check(path: &Utf8Path) -> Result<CheckedDisk, CheckError> {
         offset: root.start,
         len: root.len,
     };
-    if let Some(said) = ext4::check(place)? {
-        return Err(bad(format!("its root file system has errors: {said}")));
+    if let Some(complaint) = ext4::check(place)? {
+        return Err(bad(format!("its root file system has errors: {complaint}")));
     }
     Ok(CheckedDisk {
         disk_bytes: disk,

@@ -208,15 +208,15 @@ pub fn build(
                     len,
                 },
                 None => {
-                    let (made, files) = chain.new_disk(tools, options, partial)?;
+                    let (new_layout, files) = chain.new_disk(tools, options, partial)?;
                     boot = files;
                     let place = PartitionLocation {
                         disk: partial,
-                        offset: made.root,
-                        len: made.len,
+                        offset: new_layout.root,
+                        len: new_layout.len,
                     };
                     ext4::format(place, &chain.root_uuid, LABEL)?;
-                    layout = Some(made);
+                    layout = Some(new_layout);
                     place
                 }
             };
@@ -270,8 +270,8 @@ pub fn patch(
             path: parent.path.to_owned(),
             what,
         };
-        let found = gpt::read(&disk, len, false).map_err(bad)?;
-        let [boot, root] = found.as_slice() else {
+        let partitions = gpt::read(&disk, len, false).map_err(bad)?;
+        let [boot, root] = partitions.as_slice() else {
             return Err(
                 bad("it does not have the two partitions of a baked disk".to_owned()).into(),
             );
@@ -288,7 +288,7 @@ pub fn patch(
             len: root.len,
         };
         let mut merged = MergedTree::default();
-        let mut done = DiskChanges::NONE;
+        let mut disk_changes = DiskChanges::NONE;
         // The defaults are the lowest layer of every disk.
         let (below, above) = chain.layers.split_at(parent.layers + 1);
         for (at, layer) in below.iter().enumerate() {
@@ -296,7 +296,7 @@ pub fn patch(
         }
         for (at, layer) in above.iter().enumerate() {
             let changes = merged.apply(below.len() + at, &layer.index);
-            done.push(ext4::change_recorded(
+            disk_changes.push(ext4::change_recorded(
                 place,
                 &changes,
                 &layer.index,
@@ -304,19 +304,19 @@ pub fn patch(
             )?);
             // The boot partition is not recorded.
             if touches_boot(layer) {
-                done.undo.clear();
+                disk_changes.undo.clear();
             }
         }
         if above.iter().any(touches_boot) || is_blank {
             let files = chain.boot_files(tools, options, &merged)?;
             chain.write_boot(files, partial, (boot.start, boot.len))?;
-            if let Some(written) = &mut done.written {
-                written.push(boot.start..boot.start + boot.len);
+            if let Some(written_ranges) = &mut disk_changes.written {
+                written_ranges.push(boot.start..boot.start + boot.len);
             }
         }
         Ok(PatchedDisk {
             info: chain.info(&merged, len),
-            changes: done,
+            changes: disk_changes,
         })
     })
 }
@@ -539,8 +539,8 @@ impl LayerChain {
         }
         let mut os_release = None;
         for path in OS_RELEASE {
-            let found = self.read(merged, path);
-            os_release = os_release.or(found.map_err(io_at("read", Utf8Path::new(path)))?);
+            let content = self.read(merged, path);
+            os_release = os_release.or(content.map_err(io_at("read", Utf8Path::new(path)))?);
         }
         let parts = BootParts {
             release: &release,
@@ -553,21 +553,21 @@ impl LayerChain {
     }
 
     fn module_settings(&self, merged: &MergedTree<'_>) -> Result<ModuleSettings, DiskError> {
-        let mut found = ModuleSettings::default();
+        let mut settings = ModuleSettings::default();
         for (source, format) in settings::SOURCES {
             let inside = merged.inside(source).map(|(path, ..)| path);
             for path in inside.chain([source]) {
                 let text = self
                     .read(merged, path)
                     .map_err(io_at("read", Utf8Path::new(path)))?;
-                found.read(
+                settings.read(
                     path,
                     format,
                     &String::from_utf8_lossy(&text.unwrap_or_default()),
                 );
             }
         }
-        Ok(found)
+        Ok(settings)
     }
 
     /// Reads a regular file of the merged view. Links are not followed, because only package files

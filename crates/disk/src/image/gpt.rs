@@ -222,7 +222,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
         return Err("the GPT entries' checksum is wrong".to_owned());
     }
     let (first, last) = (u64_at(&header, 40), u64_at(&header, 48));
-    let mut found: Vec<GptEntry> = Vec::new();
+    let mut entries: Vec<GptEntry> = Vec::new();
     for entry in array
         .chunks_exact(ENTRY_BYTES as usize)
         .filter(|entry| entry[..16] != [0; 16])
@@ -234,7 +234,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
             ));
         }
         let kind = entry[..16].try_into().expect("sixteen bytes");
-        found.push(GptEntry {
+        entries.push(GptEntry {
             kind,
             start: start * SECTOR,
             len: (end - start + 1) * SECTOR,
@@ -242,7 +242,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
     }
     // Partition numbers need not follow disk order: in cloud images the root has the first number
     // and the last position.
-    let mut places: Vec<_> = found.iter().map(|one| (one.start, one.len)).collect();
+    let mut places: Vec<_> = entries.iter().map(|one| (one.start, one.len)).collect();
     places.sort_unstable();
     match places
         .windows(2)
@@ -252,7 +252,7 @@ pub fn read(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<GptEntr
             "the partition at sector {} overlaps another one",
             pair[1].0 / SECTOR
         )),
-        None => Ok(found),
+        None => Ok(entries),
     }
 }
 

@@ -60,13 +60,13 @@ impl ImportedLayout {
 /// exist.
 pub fn patch_imported(
     parent: ParentDisk<'_>,
-    kept: &ImportedLayout,
+    imported_layout: &ImportedLayout,
     layers: &[UnpackedLayer],
     out: &Utf8Path,
 ) -> Result<DiskChanges, DiskError> {
     let work = |partial: &Utf8Path| {
         (parent.copy)(parent.path, partial).map_err(io_at("copy the disk to", partial))?;
-        let mut done = DiskChanges::NONE;
+        let mut disk_changes = DiskChanges::NONE;
         let mut merged = MergedTree::default();
         for (at, layer) in layers.iter().enumerate() {
             let changes = merged.apply(at, &layer.index);
@@ -75,22 +75,27 @@ pub fn patch_imported(
             }
             changes
                 .iter()
-                .try_for_each(|change| kept.reject_hidden(change))?;
-            let place = kept.place(partial);
+                .try_for_each(|change| imported_layout.reject_hidden(change))?;
+            let place = imported_layout.place(partial);
             let changed = ext4::change_recorded(place, &changes, &layer.index, &layer.root);
             let changed = changed.map_err(|err| match err {
                 Ext4Error::Full { mib } => DiskError::KeptFull { mib },
                 err => err.into(),
             })?;
-            done.push(changed);
+            disk_changes.push(changed);
         }
-        Ok(done)
+        Ok(disk_changes)
     };
-    finish_with(out, work, |partial| check_imported(partial, kept).map(drop))
+    finish_with(out, work, |partial| {
+        check_imported(partial, imported_layout).map(drop)
+    })
 }
 
 /// The static test tier for an imported disk: the checks that are possible without booting it.
-pub fn check_imported(path: &Utf8Path, kept: &ImportedLayout) -> Result<CheckedDisk, CheckError> {
+pub fn check_imported(
+    path: &Utf8Path,
+    imported_layout: &ImportedLayout,
+) -> Result<CheckedDisk, CheckError> {
     let io = |err| CheckError::Io {
         path: path.to_owned(),
         err,
@@ -110,14 +115,14 @@ pub fn check_imported(path: &Utf8Path, kept: &ImportedLayout) -> Result<CheckedD
     {
         return Err(bad("its two partition tables differ".to_owned()));
     }
-    if let Some(said) = ext4::check(kept.place(path))? {
-        return Err(bad(format!("its root file system has errors: {said}")));
+    if let Some(complaint) = ext4::check(imported_layout.place(path))? {
+        return Err(bad(format!("its root file system has errors: {complaint}")));
     }
     Ok(CheckedDisk {
         disk_bytes: len,
         vhd: false,
-        root_start: kept.root_start,
-        root_len: kept.root_len,
+        root_start: imported_layout.root_start,
+        root_len: imported_layout.root_len,
     })
 }
 

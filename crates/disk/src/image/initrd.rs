@@ -128,7 +128,7 @@ fn load_order(dep: &str, settings: &ModuleSettings) -> Vec<String> {
         }
     }
     let mut order = Vec::new();
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     let usual = WANTED.iter().copied();
     let usual = usual.filter(|name| *name == ESSENTIAL || !settings.blocked.contains(*name));
     for wanted in settings.added.iter().map(String::as_str).chain(usual) {
@@ -137,7 +137,7 @@ fn load_order(dep: &str, settings: &ModuleSettings) -> Vec<String> {
         };
         // A line names all dependencies, the nearest first.
         for path in needs.split_whitespace().rev().chain([*path]) {
-            if seen.insert(stem(path)) {
+            if visited.insert(stem(path)) {
                 order.push(path.to_owned());
             }
         }

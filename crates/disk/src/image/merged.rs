@@ -89,9 +89,10 @@ impl<'l> MergedTree<'l> {
                     if *opaque {
                         self.empty(path, &mut changes);
                     }
-                    let gone = |name: &&str| !entry.xattrs.iter().any(|kept| kept.name == **name);
+                    let is_removed =
+                        |name: &&str| !entry.xattrs.iter().any(|kept| kept.name == **name);
                     let old = existing.xattrs.iter().map(|old| old.name.as_str());
-                    let old_xattrs = old.filter(gone).map(str::to_owned).collect();
+                    let old_xattrs = old.filter(is_removed).map(str::to_owned).collect();
                     changes.push(TreeChange::Update { entry, old_xattrs });
                 }
                 (_, existing) => {

@@ -48,15 +48,15 @@ pub struct ToolOutput {
 impl ToolOutput {
     /// The combined output, truncated to a readable length.
     pub fn combined_output(&self) -> String {
-        let mut said = format!("{}\n{}", self.err.trim(), self.out.trim())
+        let mut text = format!("{}\n{}", self.err.trim(), self.out.trim())
             .trim()
             .to_owned();
-        if said.len() > MAX_QUOTED_BYTES {
-            let end = said.floor_char_boundary(MAX_QUOTED_BYTES);
-            said.truncate(end);
-            said.push_str(" …");
+        if text.len() > MAX_QUOTED_BYTES {
+            let end = text.floor_char_boundary(MAX_QUOTED_BYTES);
+            text.truncate(end);
+            text.push_str(" …");
         }
-        said
+        text
     }
 }
 
@@ -131,15 +131,15 @@ impl FileSystemMaker {
             .map_err(|err| ToolError::Run { tool: TOOL, err })?;
         let file = (file.ino(), file.ctime());
         // Nothing under this lock panics.
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((known, said)) = &*asked
-            && *known == file
+        let mut cached_version = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((cached_file, version_text)) = &*cached_version
+            && *cached_file == file
         {
-            return Ok(said.clone());
+            return Ok(version_text.clone());
         }
-        let said = run(TOOL, &["-V"], None)?.combined_output();
-        *asked = Some((file, said.clone()));
-        Ok(said)
+        let version_text = run(TOOL, &["-V"], None)?.combined_output();
+        *cached_version = Some((file, version_text.clone()));
+        Ok(version_text)
     }
 }
 

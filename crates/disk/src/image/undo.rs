@@ -46,18 +46,18 @@ impl LayerUndo {
     pub(super) fn record(&mut self, mut offset: u64, content: &[u8]) {
         for block in content.chunks(BLOCK_BYTES) {
             let is_zero = block == &[0; BLOCK_BYTES][..block.len()];
-            let (kept, end) = (
+            let (saved_content, end) = (
                 if is_zero { &[] } else { block },
                 offset + block.len() as u64,
             );
             match self.pieces.last_mut() {
                 Some(last) if last.range.end == offset && last.content.is_empty() == is_zero => {
                     last.range.end = end;
-                    last.content.extend_from_slice(kept);
+                    last.content.extend_from_slice(saved_content);
                 }
                 _ => self.pieces.push(OldPiece {
                     range: offset..end,
-                    content: kept.to_vec(),
+                    content: saved_content.to_vec(),
                 }),
             }
             offset = end;
@@ -150,8 +150,8 @@ impl DiskChanges {
             (self.written, self.undo) = (None, Vec::new());
             return;
         };
-        if let Some(written) = &mut self.written {
-            written.extend(undo.ranges());
+        if let Some(written_ranges) = &mut self.written {
+            written_ranges.extend(undo.ranges());
         }
         self.undo.push(undo);
     }

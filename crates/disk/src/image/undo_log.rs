@@ -22,8 +22,8 @@ const HEADER_BYTES: usize = 72;
 /// The largest file system block size.
 const BLOCK_BYTES_MAX: u32 = 64 << 10;
 
-/// Adds the old contents in an undo file to `found`. Returns `None` if its format is not supported.
-pub(super) fn read_undo_log(undo: &File, mut found: LayerUndo) -> Option<LayerUndo> {
+/// Adds the old contents in an undo file to `layer_undo`. Returns `None` if its format is not supported.
+pub(super) fn read_undo_log(undo: &File, mut layer_undo: LayerUndo) -> Option<LayerUndo> {
     let header = part(undo, 0, HEADER_BYTES)?;
     if !header.starts_with(MAGIC) {
         return None;
@@ -45,12 +45,12 @@ pub(super) fn read_undo_log(undo: &File, mut found: LayerUndo) -> Option<LayerUn
             let (first, length) = (long(key, 0)?, int(key, 12)?);
             let first = first.checked_mul(device_block)?.checked_add(start)?;
             let content = part(undo, place.checked_mul(size.into())?, length as usize)?;
-            found.record(first, &content);
+            layer_undo.record(first, &content);
             left -= 1;
             place += u64::from(length.div_ceil(size));
         }
     }
-    Some(found)
+    Some(layer_undo)
 }
 
 fn part(file: &File, at: u64, len: usize) -> Option<Vec<u8>> {

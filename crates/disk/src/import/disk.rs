@@ -113,9 +113,9 @@ pub fn prepare(
     if !root.is_clean() {
         let (start, len) = root.place();
         // Replay the journal.
-        if let Some(said) = image::repair(raw, start, len)? {
+        if let Some(complaint) = image::repair(raw, start, len)? {
             return Err(refused(format!(
-                "has a root file system with errors that e2fsck cannot repair: {said}"
+                "has a root file system with errors that e2fsck cannot repair: {complaint}"
             )));
         }
     }
@@ -196,9 +196,9 @@ fn chain_of(err: &Ext4ReadError) -> String {
 }
 
 fn unique_position<T>(all: &[T], is: impl Fn(&T) -> bool) -> Option<usize> {
-    let mut found = all.iter().enumerate().filter(|(_, one)| is(one));
-    let (place, _) = found.next()?;
-    found.next().is_none().then_some(place)
+    let mut matches = all.iter().enumerate().filter(|(_, one)| is(one));
+    let (place, _) = matches.next()?;
+    matches.next().is_none().then_some(place)
 }
 
 /// The lines of `/etc/fstab`: device, mount point and type.
@@ -238,16 +238,16 @@ fn mounts_itself_as_root(system: &Ext4Reader) -> bool {
 /// Where other partitions are mounted.
 fn other_mount_points(root: &Ext4Reader) -> Result<Vec<String>, DiskImportError> {
     let lines = fstab(root).map_err(DiskImportError::Root)?;
-    let mut found: Vec<String> = lines
+    let mut mount_points: Vec<String> = lines
         .into_iter()
         .filter(|[_, place, kind]| {
             !NOWHERE.contains(&place.as_str()) && !VIRTUAL.contains(&kind.as_str())
         })
         .map(|[_, place, _]| place.trim_matches('/').to_owned())
         .collect();
-    found.sort();
-    found.dedup();
-    Ok(found)
+    mount_points.sort();
+    mount_points.dedup();
+    Ok(mount_points)
 }
 
 /// Puts the files of the disk's root into the unpacker.
@@ -256,12 +256,12 @@ fn other_mount_points(root: &Ext4Reader) -> Result<Vec<String>, DiskImportError>
 /// See [`DiskImportError`].
 pub fn files(
     raw: &Utf8Path,
-    kept: &ImportedLayout,
+    imported_layout: &ImportedLayout,
     unpacker: &mut TarUnpacker<'_>,
 ) -> Result<(), DiskImportError> {
     let disk = File::open(raw).map_err(io_at("open the raw disk"))?;
-    let system =
-        Ext4Reader::open(disk, kept.root_start, kept.root_len).map_err(DiskImportError::Root)?;
+    let system = Ext4Reader::open(disk, imported_layout.root_start, imported_layout.root_len)
+        .map_err(DiskImportError::Root)?;
     let (reader, writer) = io::pipe().map_err(io_at("create a pipe"))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(move || {
@@ -280,8 +280,8 @@ pub fn files(
         );
         // Unblock a writer that is still waiting.
         drop(reader);
-        let written = writing.join().expect("no thread here panics");
-        match (unpacked, written) {
+        let write_result = writing.join().expect("no thread here panics");
+        match (unpacked, write_result) {
             // A disk read error truncates the archive, so report the read error as the cause.
             (Err(TarUnpackError::Read(_)) | Ok(()), Err(err)) => Err(DiskImportError::Root(err)),
             (unpacked, _) => Ok(unpacked?),

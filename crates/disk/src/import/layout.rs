@@ -139,7 +139,7 @@ struct OciParts {
 pub(super) fn layers(import: &BaseImport<'_>) -> Result<Vec<OciLayer>, ImportError> {
     let parts = OciParts::extract(import)?;
     let architecture = import.architecture;
-    let found = if parts.files.contains_key("index.json") {
+    let layers = if parts.files.contains_key("index.json") {
         let index: OciIndex = parts.json("index.json")?;
         parts.of_index(index, architecture, 0)
     } else if parts.files.contains_key("manifest.json") {
@@ -149,7 +149,7 @@ pub(super) fn layers(import: &BaseImport<'_>) -> Result<Vec<OciLayer>, ImportErr
             name: "index.json or manifest.json".to_owned(),
         })
     };
-    Ok(found?)
+    Ok(layers?)
 }
 
 /// Unpacks a layer over the existing tree and verifies its content digest.
@@ -176,9 +176,9 @@ pub(super) fn unpack_blob(
     unpacker.layer(&mut hashed, WhiteoutMode::Signs)?;
     // Data after the archive's end marker is also hashed.
     io::copy(&mut hashed, &mut io::sink()).map_err(LayoutError::Read)?;
-    let found = hex(&hashed.hasher.finalize());
-    if found != content {
-        let why = format!("has the content digest sha256:{found}");
+    let actual_digest = hex(&hashed.hasher.finalize());
+    if actual_digest != content {
+        let why = format!("has the content digest sha256:{actual_digest}");
         let name = format!("layer sha256:{content}");
         return Err(LayoutError::Part { name, why }.into());
     }
@@ -284,11 +284,11 @@ impl OciParts {
     fn json_by_digest<T: DeserializeOwned>(&self, digest: &str) -> Result<T, LayoutError> {
         let name = blob(digest)?;
         let bytes = self.bytes(&name)?;
-        let found = hex(&Sha256::digest(&bytes));
-        if !digest.ends_with(&found) {
+        let actual_digest = hex(&Sha256::digest(&bytes));
+        if !digest.ends_with(&actual_digest) {
             return Err(invalid_part(
                 &name,
-                format!("has the content digest sha256:{found}"),
+                format!("has the content digest sha256:{actual_digest}"),
             ));
         }
         let read = serde_json::from_slice(&bytes);
@@ -317,11 +317,11 @@ impl OciParts {
         };
         let Some(chosen) = index.manifests.iter().find(fits) else {
             let platforms = index.manifests.iter().filter_map(|d| d.platform.as_ref());
-            let found: Vec<String> = platforms
+            let platform_names: Vec<String> = platforms
                 .map(|platform| format!("{}/{}", platform.os, platform.architecture))
                 .collect();
             return Err(LayoutError::Platform {
-                found: found.join(", "),
+                found: platform_names.join(", "),
                 wanted: architecture.to_owned(),
             });
         };

@@ -119,11 +119,11 @@ pub fn convert_to_raw(
                 limit: content_max,
                 cancel,
             };
-            let made =
+            let result =
                 unpacked(source, inner).and_then(|source| read_by_format(&source, &mut target));
             // The open file is freed when its last handle closes.
             let _ = std::fs::remove_file(&beside);
-            made
+            result
         }
         _ => read_by_format(&source, &mut target),
     }
@@ -167,10 +167,10 @@ fn unpacked(source: File, mut inner: RawTarget<'_>) -> Result<File, MediaError> 
     let mut buffer = vec![0; PIECE];
     let mut at = 0;
     loop {
-        let got = fill(&mut stream, &mut buffer)?;
-        inner.put(at, &buffer[..got])?;
-        at += got as u64;
-        if got < buffer.len() {
+        let bytes_read = fill(&mut stream, &mut buffer)?;
+        inner.put(at, &buffer[..bytes_read])?;
+        at += bytes_read as u64;
+        if bytes_read < buffer.len() {
             inner.end(at)?;
             return Ok(inner.file);
         }

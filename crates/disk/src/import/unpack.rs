@@ -279,18 +279,18 @@ impl<'a> TarUnpacker<'a> {
             self.empty(folder, mine)?;
             return Ok(true);
         }
-        let Some(gone) = name.strip_prefix(GONE) else {
+        let Some(deleted_name) = name.strip_prefix(GONE) else {
             return Ok(false);
         };
-        if gone.is_empty() || gone == "." || gone == ".." {
+        if deleted_name.is_empty() || deleted_name == "." || deleted_name == ".." {
             let why = "is a whiteout without a target".to_owned();
             return Err(refused(path, why));
         }
         if let Ok(parent) = self.tree.folder(folder) {
-            remove(parent.as_fd(), gone.as_bytes())
+            remove(parent.as_fd(), deleted_name.as_bytes())
                 .map_err(|err| write_error(path.as_bytes(), err))?;
             let parents = &path[..path.len() - name.len()];
-            self.forget_folders(format!("{parents}{gone}").as_bytes());
+            self.forget_folders(format!("{parents}{deleted_name}").as_bytes());
         }
         Ok(true)
     }
@@ -526,21 +526,27 @@ impl PaxRecords {
             } else {
                 continue;
             };
-            let known = self.acls.entry(name).or_default();
-            *known = known.take().or(acl);
+            let stored_acl = self.acls.entry(name).or_default();
+            *stored_acl = stored_acl.take().or(acl);
         }
     }
 }
 
 /// Normalizes a path to a relative one that cannot escape the root.
 fn clean(raw: &[u8]) -> Result<String, TarUnpackError> {
-    let shown = String::from_utf8_lossy(raw).into_owned();
+    let path_display = String::from_utf8_lossy(raw).into_owned();
     let Ok(text) = std::str::from_utf8(raw) else {
-        return Err(refused(&shown, "has a name that is not UTF-8".to_owned()));
+        return Err(refused(
+            &path_display,
+            "has a name that is not UTF-8".to_owned(),
+        ));
     };
     if text.len() > PATH_BYTES_MAX {
         let why = format!("has a path of more than {PATH_BYTES_MAX} bytes");
-        return Err(refused(&shown[..shown.floor_char_boundary(200)], why));
+        return Err(refused(
+            &path_display[..path_display.floor_char_boundary(200)],
+            why,
+        ));
     }
     if text.starts_with('/') {
         return Err(refused(text, "has an absolute path".to_owned()));
@@ -579,13 +585,13 @@ fn attributes<R: Read>(
     highest: u32,
 ) -> Result<EntryAttributes, TarUnpackError> {
     let header = entry.header();
-    let id = |said: Option<u64>, id: io::Result<u64>, what: &str| {
-        let id = match said {
+    let id = |raw_id: Option<u64>, id: io::Result<u64>, what: &str| {
+        let id = match raw_id {
             Some(id) => id,
             None => id.map_err(TarUnpackError::Read)?,
         };
-        let known = u32::try_from(id).ok().filter(|id| *id <= highest);
-        known.ok_or_else(|| {
+        let valid_id = u32::try_from(id).ok().filter(|id| *id <= highest);
+        valid_id.ok_or_else(|| {
             let why = format!("belongs to {what} {id}; this worker supports IDs up to {highest}");
             refused(path, why)
         })

@@ -261,8 +261,8 @@ impl<'d> DiffSide<'d> {
 
     fn text(&self, path: &str) -> Result<String, DiffError> {
         const LIST_MAX: u64 = 64 << 20;
-        let found = self.or_damaged(self.root.find(path))?;
-        match found {
+        let entry = self.or_damaged(self.root.find(path))?;
+        match entry {
             Some(inode) if inode.kind == InodeKind::File => {
                 let bytes = self.or_damaged(self.root.read(&inode, LIST_MAX))?;
                 Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -426,8 +426,8 @@ fn read_table(file: &DiskSource, len: u64) -> PartitionTable {
     PartitionTable::Mbr { partitions }
 }
 
-fn purpose(found: &gpt::GptEntry) -> PartitionPurpose {
-    let known = [
+fn purpose(entry: &gpt::GptEntry) -> PartitionPurpose {
+    let known_types = [
         (gpt::TYPE_ESP, PartitionPurpose::Esp),
         (gpt::TYPE_ROOT_X86_64, PartitionPurpose::Root),
         (TYPE_LINUX, PartitionPurpose::Linux),
@@ -435,8 +435,8 @@ fn purpose(found: &gpt::GptEntry) -> PartitionPurpose {
         (TYPE_SWAP, PartitionPurpose::Swap),
         (TYPE_BIOS, PartitionPurpose::Bios),
     ];
-    let known = known.iter().find(|(kind, _)| found.is(*kind));
-    known.map_or(PartitionPurpose::Other, |(_, purpose)| *purpose)
+    let known_types = known_types.iter().find(|(kind, _)| entry.is(*kind));
+    known_types.map_or(PartitionPurpose::Other, |(_, purpose)| *purpose)
 }
 
 /// Finds the root file system: the partition of the root type, or else the first Linux partition
@@ -553,7 +553,7 @@ impl EspReader {
     /// Part of the partition cannot be read.
     pub fn walk(&self) -> io::Result<BTreeMap<String, (u64, blake3::Hash)>> {
         self.with_root(|root| {
-            let mut found = BTreeMap::new();
+            let mut files = BTreeMap::new();
             let mut names = 0;
             let mut folders = vec![(String::new(), root)];
             while let Some((folder, entries)) = folders.pop() {
@@ -585,10 +585,10 @@ impl EspReader {
                         let why = format!("{path} ends after {len} of {} bytes", entry.len());
                         return Err(io::Error::other(why));
                     }
-                    found.insert(path, (len, blake3::hash(&content)));
+                    files.insert(path, (len, blake3::hash(&content)));
                 }
             }
-            Ok(found)
+            Ok(files)
         })
     }
 

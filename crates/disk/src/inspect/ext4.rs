@@ -375,11 +375,11 @@ impl Ext4Reader {
     /// Reads the extended attributes stored after the inode's fields and in a separate block.
     fn xattrs(&self, raw: &[u8]) -> Result<BTreeMap<String, Vec<u8>>, Ext4ReadError> {
         const XATTR_MAGIC: u32 = 0xea02_0000;
-        let mut found = BTreeMap::new();
+        let mut xattrs = BTreeMap::new();
         let extra = 128 + usize::from(u16_at(raw, 128));
         if raw.len() > 128 && extra + 4 < raw.len() && u32_at(raw, extra) == XATTR_MAGIC {
             let inside = &raw[extra + 4..];
-            attributes(inside, inside, &mut found)?;
+            attributes(inside, inside, &mut xattrs)?;
         }
         let own = u64::from(u32_at(raw, 104)) | u64::from(u16_at(raw, 118)) << 32;
         if own != 0 {
@@ -387,9 +387,9 @@ impl Ext4Reader {
             if u32_at(&block, 0) != XATTR_MAGIC {
                 return Err(Ext4ReadError::Damaged("an attribute block is invalid"));
             }
-            attributes(&block[32..], &block, &mut found)?;
+            attributes(&block[32..], &block, &mut xattrs)?;
         }
-        Ok(found)
+        Ok(xattrs)
     }
 
     /// The content of a file or folder.
@@ -440,17 +440,20 @@ impl Ext4Reader {
         hasher.update(&inode.size.to_le_bytes());
         let mut buffer = vec![0; usize::try_from(self.block).unwrap_or(0) * 64];
         for run in self.runs(inode)? {
-            let mut done = 0;
-            while done < run.count * self.block {
-                let at = run.logical * self.block + done;
+            let mut bytes_hashed = 0;
+            while bytes_hashed < run.count * self.block {
+                let at = run.logical * self.block + bytes_hashed;
                 if at >= inode.size {
                     break;
                 }
-                let left = (run.count * self.block - done).min(inode.size - at);
+                let left = (run.count * self.block - bytes_hashed).min(inode.size - at);
                 let some = usize::try_from(left)
                     .unwrap_or(usize::MAX)
                     .min(buffer.len());
-                self.read_at(run.physical * self.block + done, &mut buffer[..some])?;
+                self.read_at(
+                    run.physical * self.block + bytes_hashed,
+                    &mut buffer[..some],
+                )?;
                 // Use the smallest block size, so that file systems with different block sizes are
                 // comparable.
                 for (place, piece) in buffer[..some].chunks(PIECE).enumerate() {
@@ -459,7 +462,7 @@ impl Ext4Reader {
                         hasher.update(piece);
                     }
                 }
-                done += some as u64;
+                bytes_hashed += some as u64;
             }
         }
         Ok(hasher.finalize())
@@ -474,7 +477,7 @@ impl Ext4Reader {
             return Err(Ext4ReadError::Damaged("a directory is invalid"));
         }
         let content = self.read(folder, FOLDER_MAX)?;
-        let mut found = BTreeMap::new();
+        let mut entries = BTreeMap::new();
         for block in content.chunks(usize::try_from(self.block).unwrap_or(usize::MAX)) {
             let mut at = 0;
             while at + 8 <= block.len() {
@@ -493,13 +496,13 @@ impl Ext4Reader {
                         "a name extends past its directory entry",
                     ))?;
                     if !matches!(name, b"." | b"..") {
-                        found.insert(name.to_vec(), number);
+                        entries.insert(name.to_vec(), number);
                     }
                 }
                 at += step;
             }
         }
-        Ok(found)
+        Ok(entries)
     }
 
     /// The target of a symbolic link.
@@ -578,9 +581,9 @@ impl Ext4Reader {
     /// # Errors
     /// The file system is corrupt.
     pub fn walk(&self) -> Result<BTreeMap<String, Inode>, Ext4ReadError> {
-        let mut found = BTreeMap::new();
-        self.walk_into("", &self.root()?, 0, &mut found)?;
-        Ok(found)
+        let mut files = BTreeMap::new();
+        self.walk_into("", &self.root()?, 0, &mut files)?;
+        Ok(files)
     }
 
     fn walk_into(
@@ -588,7 +591,7 @@ impl Ext4Reader {
         path: &str,
         folder: &Inode,
         depth: usize,
-        found: &mut BTreeMap<String, Inode>,
+        files: &mut BTreeMap<String, Inode>,
     ) -> Result<(), Ext4ReadError> {
         if depth > DEPTH_MAX {
             return Err(Ext4ReadError::Damaged(
@@ -601,12 +604,12 @@ impl Ext4Reader {
                 "" => text(&name),
                 path => format!("{path}/{}", text(&name)),
             };
-            if found.len() >= ENTRIES_MAX {
+            if files.len() >= ENTRIES_MAX {
                 return Err(Ext4ReadError::Damaged("it has too many entries"));
             }
-            found.insert(path.clone(), inode.clone());
+            files.insert(path.clone(), inode.clone());
             if inode.kind == InodeKind::Folder {
-                self.walk_into(&path, &inode, depth + 1, found)?;
+                self.walk_into(&path, &inode, depth + 1, files)?;
             }
         }
         Ok(())
@@ -658,7 +661,7 @@ impl FileChunks<'_> {
 fn attributes(
     entries: &[u8],
     values: &[u8],
-    found: &mut BTreeMap<String, Vec<u8>>,
+    xattrs: &mut BTreeMap<String, Vec<u8>>,
 ) -> Result<(), Ext4ReadError> {
     let bad = Ext4ReadError::Damaged("an attribute is out of bounds");
     let mut at = 0;
@@ -690,7 +693,7 @@ fn attributes(
         let name = format!("{prefix}{}", text(name));
         let acl = PosixAcl::from_ext4(value).filter(|_| is_acl(&name));
         let value = acl.map_or_else(|| value.to_vec(), |acl| acl.to_attribute());
-        found.insert(name, value);
+        xattrs.insert(name, value);
         at += (16 + length).next_multiple_of(4);
     }
     Ok(())

@@ -11,22 +11,22 @@ const HEADER_BYTES: usize = 110;
 
 /// The paths in an initrd. `Err` explains why they cannot be listed.
 pub fn names(bytes: &[u8]) -> Result<BTreeSet<String>, String> {
-    let mut found = BTreeSet::new();
-    read(bytes, 0, &mut found)?;
-    Ok(found)
+    let mut names = BTreeSet::new();
+    read(bytes, 0, &mut names)?;
+    Ok(names)
 }
 
-fn read(mut bytes: &[u8], depth: u32, found: &mut BTreeSet<String>) -> Result<(), String> {
+fn read(mut bytes: &[u8], depth: u32, names: &mut BTreeSet<String>) -> Result<(), String> {
     loop {
         let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
         bytes = &bytes[zeros..];
         match bytes {
             [] => return Ok(()),
-            [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => bytes = archive(bytes, found)?,
+            [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => bytes = archive(bytes, names)?,
             _ if depth >= NESTED_MAX => {
                 return Err("it has too many layers of compression".to_owned());
             }
-            _ => return read(&unpacked(bytes)?, depth + 1, found),
+            _ => return read(&unpacked(bytes)?, depth + 1, names),
         }
     }
 }
@@ -54,7 +54,7 @@ fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// Reads one archive and returns the remaining bytes.
-fn archive<'b>(bytes: &'b [u8], found: &mut BTreeSet<String>) -> Result<&'b [u8], String> {
+fn archive<'b>(bytes: &'b [u8], names: &mut BTreeSet<String>) -> Result<&'b [u8], String> {
     let cut = || "it is truncated".to_owned();
     let mut at = 0_usize;
     loop {
@@ -80,7 +80,7 @@ fn archive<'b>(bytes: &'b [u8], found: &mut BTreeSet<String>) -> Result<&'b [u8]
         if at > bytes.len() {
             return Err(cut());
         }
-        found.insert(
+        names.insert(
             text.trim_start_matches("./")
                 .trim_start_matches('/')
                 .to_owned(),

@@ -311,14 +311,14 @@ impl<'s> ContentComparer<'s> {
             return Ok(None);
         };
         self.chunks_left = chunks_left;
-        let mut done = 0;
-        while done < contents[0].size {
-            let length = (contents[0].size - done).min(PIECE_BYTES as u64);
-            let old = self.read_piece(0, contents[0], done, length)?;
-            if old != self.read_piece(1, contents[1], done, length)? {
+        let mut bytes_compared = 0;
+        while bytes_compared < contents[0].size {
+            let length = (contents[0].size - bytes_compared).min(PIECE_BYTES as u64);
+            let old = self.read_piece(0, contents[0], bytes_compared, length)?;
+            if old != self.read_piece(1, contents[1], bytes_compared, length)? {
                 return Ok(Some(true));
             }
-            done += length;
+            bytes_compared += length;
         }
         Ok(Some(false))
     }

@@ -135,10 +135,10 @@ fn extents(file: &File) -> io::Result<Vec<FileExtent>> {
     }
     let (metadata, data) = (file.metadata()?, data_extents(file)?);
     if metadata.blocks() * 512 >= metadata.len() {
-        let written: u64 = data.iter().map(|extent| extent.end - extent.start).sum();
+        let data_bytes: u64 = data.iter().map(|extent| extent.end - extent.start).sum();
         return Ok(vec![FileExtent {
             bytes: 0..metadata.len(),
-            is_unwritten: written < metadata.len(),
+            is_unwritten: data_bytes < metadata.len(),
         }]);
     }
     let extents = data.iter().map(|extent| FileExtent {
@@ -174,9 +174,9 @@ struct MappedExtent {
 
 /// The extents as the file system lists them; `None` if it does not.
 fn mapped_extents(file: &File) -> Option<Vec<FileExtent>> {
-    let mut found: Vec<FileExtent> = Vec::new();
+    let mut extents: Vec<FileExtent> = Vec::new();
     loop {
-        let start = found.last().map_or(0, |extent| extent.bytes.end);
+        let start = extents.last().map_or(0, |extent| extent.bytes.end);
         let mut request = ExtentRequest {
             start,
             length: u64::MAX - start,
@@ -191,7 +191,7 @@ fn mapped_extents(file: &File) -> Option<Vec<FileExtent>> {
             return None;
         }
         let mapped = request.extents.get(..request.mapped as usize)?;
-        found.extend(mapped.iter().map(|extent| FileExtent {
+        extents.extend(mapped.iter().map(|extent| FileExtent {
             bytes: extent.logical..extent.logical + extent.length,
             is_unwritten: extent.flags & UNWRITTEN != 0,
         }));
@@ -199,7 +199,7 @@ fn mapped_extents(file: &File) -> Option<Vec<FileExtent>> {
             .last()
             .is_none_or(|last| last.flags & LAST_EXTENT != 0)
         {
-            return Some(found);
+            return Some(extents);
         }
     }
 }

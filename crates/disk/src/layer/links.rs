@@ -132,8 +132,8 @@ fn groups(below: &[UnpackedLayer]) -> Vec<LinkGroup> {
         let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for entry in layer.index.entries() {
             if let LayerNode::HardLink { target } = &entry.node {
-                let known = names.entry(target).or_insert_with(|| vec![target.as_str()]);
-                known.push(&entry.path);
+                let link_names = names.entry(target).or_insert_with(|| vec![target.as_str()]);
+                link_names.push(&entry.path);
             }
         }
         for (target, mut names) in names {
@@ -424,20 +424,20 @@ impl UpperView<'_> {
     }
 
     fn folder(&mut self, path: &str) -> UpperPath {
-        if let Some(known) = self.folders.get(path) {
-            return *known;
+        if let Some(cached_state) = self.folders.get(path) {
+            return *cached_state;
         }
-        let mut found = self.at(path);
-        if let UpperPath::Present(stamp) = found {
+        let mut state = self.at(path);
+        if let UpperPath::Present(stamp) = state {
             let mut mark = [0; 1];
             let on_disk = self.root.join(path);
             let read = lgetxattr(on_disk.as_std_path(), OVERLAY_OPAQUE, &mut mark[..]);
             let is_opaque = read.is_ok() && mark == *b"y" && !path.is_empty();
             if is_opaque || stamp.state.mode & libc::S_IFMT != libc::S_IFDIR {
-                found = UpperPath::Hidden;
+                state = UpperPath::Hidden;
             }
         }
-        self.folders.insert(path.to_owned(), found);
-        found
+        self.folders.insert(path.to_owned(), state);
+        state
     }
 }

@@ -186,29 +186,31 @@ fn fill(
     buffer: &mut [u8],
 ) -> Result<(), StoreError> {
     let mut at = files.partition_point(|file| file.offset + file.len <= start);
-    let mut done = 0;
-    while done < buffer.len() {
+    let mut bytes_filled = 0;
+    while bytes_filled < buffer.len() {
         let PackedFile {
             offset,
             len,
             path,
             zeros,
         } = &files[at];
-        let within = start + done as u64 - offset;
-        let part =
-            usize::try_from((len - within).min((buffer.len() - done) as u64)).expect("64-bit host");
+        let within = start + bytes_filled as u64 - offset;
+        let part = usize::try_from((len - within).min((buffer.len() - bytes_filled) as u64))
+            .expect("64-bit host");
         let path = folder.join(path);
         File::options()
             .read(true)
             .custom_flags(libc::O_NOFOLLOW)
             .open(&path)
-            .and_then(|file| file.read_exact_at(&mut buffer[done..done + part], within))
+            .and_then(|file| {
+                file.read_exact_at(&mut buffer[bytes_filled..bytes_filled + part], within)
+            })
             .map_err(|err| StoreError::io("read", path, err))?;
         zeros.fetch_add(
-            count_zeros(&buffer[done..done + part], within),
+            count_zeros(&buffer[bytes_filled..bytes_filled + part], within),
             Ordering::Relaxed,
         );
-        done += part;
+        bytes_filled += part;
         at += 1;
     }
     Ok(())

@@ -87,7 +87,7 @@ impl GeneratedEntry {
 /// have keep their metadata. An entry is left out if they have a file or link in its way.
 pub fn scaffold(
     below: &[UnpackedLayer],
-    wanted: &[GeneratedEntry],
+    generated_entries: &[GeneratedEntry],
     root: &Utf8Path,
     host_base: u32,
 ) -> Result<UnpackedLayer, LayerUnpackError> {
@@ -96,7 +96,7 @@ pub fn scaffold(
         existing(path).is_none_or(|entry| matches!(entry.node, LayerNode::Folder { .. }))
     };
     let mut all = BTreeMap::from([("", GeneratedEntry::folder(""))]);
-    for generated in wanted {
+    for generated in generated_entries {
         let is_folder = generated.node == GeneratedNode::Folder;
         if ancestors(&generated.path).all(may_be_folder)
             && (!is_folder || may_be_folder(&generated.path))

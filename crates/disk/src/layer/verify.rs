@@ -46,7 +46,7 @@ pub enum LayerDamage {
 /// # Errors
 /// The first difference.
 pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(), LayerDamage> {
-    let mut named = 0;
+    let mut expected_count = 0;
     for entry in index.entries() {
         let path = match entry.path.is_empty() {
             true => folder.to_owned(),
@@ -66,7 +66,7 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
                     same.then_some(())
                         .ok_or_else(|| damaged(format!("is not a link to {target}")))?;
                 }
-                named += 1;
+                expected_count += 1;
             }
             None if may_be_absent(folder, entry)? => {}
             None => return Err(damaged("is missing".to_owned())),
@@ -74,20 +74,20 @@ pub fn verify(folder: &Utf8Path, index: &LayerIndex, host_base: u32) -> Result<(
     }
     // The root is an entry of its own.
     let found = 1 + count(folder)?;
-    match found == named {
+    match found == expected_count {
         true => Ok(()),
         false => Err(LayerDamage::Count {
             folder: folder.to_owned(),
             found,
-            named,
+            named: expected_count,
         }),
     }
 }
 
 /// Describes how an entry differs from the index, if it does.
-fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<String> {
-    let kind = found.file_type();
-    let (is_it, wanted) = match &entry.node {
+fn difference(entry: &LayerEntry, metadata: &Metadata, host_base: u32) -> Option<String> {
+    let kind = metadata.file_type();
+    let (is_it, expected_kind) = match &entry.node {
         LayerNode::Folder { .. } => (kind.is_dir(), "directory"),
         LayerNode::File { .. } => (kind.is_file(), "file"),
         LayerNode::HardLink { .. } => (!kind.is_dir(), "file"),
@@ -95,25 +95,25 @@ fn difference(entry: &LayerEntry, found: &Metadata, host_base: u32) -> Option<St
         LayerNode::CharDevice { .. } => (kind.is_char_device(), "character device"),
         LayerNode::BlockDevice { .. } => (kind.is_block_device(), "block device"),
         LayerNode::Fifo => (kind.is_fifo(), "named pipe"),
-        LayerNode::Whiteout => (kind.is_char_device() && found.rdev() == 0, "whiteout"),
+        LayerNode::Whiteout => (kind.is_char_device() && metadata.rdev() == 0, "whiteout"),
     };
     if !is_it {
-        return Some(format!("is not a {wanted}"));
+        return Some(format!("is not a {expected_kind}"));
     }
     let size = match &entry.node {
         LayerNode::File { size, .. } => Some(*size),
         LayerNode::Symlink { target } => Some(target.len() as u64),
         _ => None,
     };
-    if let Some(size) = size.filter(|size| *size != found.len()) {
-        return Some(format!("has {} bytes instead of {size}", found.len()));
+    if let Some(size) = size.filter(|size| *size != metadata.len()) {
+        return Some(format!("has {} bytes instead of {size}", metadata.len()));
     }
     // A whiteout belongs to the user that mounted the overlay.
     if entry.node == LayerNode::Whiteout {
         return None;
     }
     let owner = [entry.uid, entry.gid].map(|id| host_id(host_base, id));
-    let belongs = [found.uid(), found.gid()];
+    let belongs = [metadata.uid(), metadata.gid()];
     (belongs != owner).then(|| format!("belongs to {belongs:?} instead of {owner:?}"))
 }
 
@@ -137,7 +137,7 @@ fn metadata_if_exists(path: &Utf8Path) -> Result<Option<Metadata>, LayerDamage> 
 
 /// Counts the entries below a directory, except sockets, which layers never contain.
 fn count(folder: &Utf8Path) -> Result<u64, LayerDamage> {
-    let mut found = 0;
+    let mut total = 0;
     let mut folders = vec![folder.as_std_path().to_owned()];
     while let Some(folder) = folders.pop() {
         let at = |err| {
@@ -152,10 +152,10 @@ fn count(folder: &Utf8Path) -> Result<u64, LayerDamage> {
             if kind.is_dir() {
                 folders.push(entry.path());
             }
-            found += u64::from(!kind.is_socket());
+            total += u64::from(!kind.is_socket());
         }
     }
-    Ok(found)
+    Ok(total)
 }
 
 fn read_error(path: &Utf8Path, err: io::Error) -> LayerDamage {

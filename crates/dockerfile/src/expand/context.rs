@@ -45,9 +45,9 @@ pub(super) fn similar_path(files: &dyn RepositoryFiles, path: &str) -> Option<St
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
     let names = files.names_in(directory)?;
     let others = names.iter().map(String::as_str);
-    let meant = nearest(name, others.filter(|other| *other != name))?;
-    let meant = shorten(&inside(directory, meant));
-    Some(format!("did you mean `{meant}`?"))
+    let suggestion = nearest(name, others.filter(|other| *other != name))?;
+    let suggestion = shorten(&inside(directory, suggestion));
+    Some(format!("did you mean `{suggestion}`?"))
 }
 
 /// Text files in memory.
@@ -174,10 +174,10 @@ impl LoadedContext {
         if !has_wildcard(source) || !is_literal {
             return false;
         }
-        let mut found = vec![self.stored.folder.clone()];
+        let mut matches = vec![self.stored.folder.clone()];
         for pattern in clean(source).split('/') {
             let mut next = Vec::new();
-            for directory in &found {
+            for directory in &matches {
                 let Some(names) = files.names_in(directory) else {
                     return false;
                 };
@@ -187,12 +187,12 @@ impl LoadedContext {
             if next.len() > MATCHES_MAX {
                 return false;
             }
-            found = next;
+            matches = next;
         }
         let is_ignored = |path: &String| {
             relative_to(&self.stored.folder, path).is_some_and(|path| self.patterns.matches(path))
         };
-        found.is_empty() || (!self.patterns.has_exceptions() && found.iter().all(is_ignored))
+        matches.is_empty() || (!self.patterns.has_exceptions() && matches.iter().all(is_ignored))
     }
 
     /// Fails if a source is certain to be missing, so that the run ends before any step.
@@ -204,7 +204,7 @@ impl LoadedContext {
         if has_wildcard(source) || source.contains(['$', '"', '\'', '\\', '`']) {
             return Ok(());
         }
-        let (shown, path) = (shorten(source), inside(&self.stored.folder, source));
+        let (short_source, path) = (shorten(source), inside(&self.stored.folder, source));
         if !path.is_empty() && !files.may_have(&path) {
             let hint = match files.may_have(&clean(source)) {
                 true => "it is in the repository root: set `dockerfile.context` to `.`".to_owned(),
@@ -214,13 +214,13 @@ impl LoadedContext {
                 },
             };
             let message = format!(
-                "`{shown}` is not in the context: there is no {}",
+                "`{short_source}` is not in the context: there is no {}",
                 shorten(&path)
             );
             return refuse(message, hint);
         }
         if self.patterns.matches(&clean(source)) && !self.patterns.has_exceptions() {
-            let message = format!("`{shown}` is excluded by {}", self.ignore_file);
+            let message = format!("`{short_source}` is excluded by {}", self.ignore_file);
             return refuse(message, format!("add `!{}` to that file", clean(source)));
         }
         Ok(())

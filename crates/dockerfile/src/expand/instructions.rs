@@ -33,10 +33,10 @@ impl StageExpander<'_> {
         let (request, path) = (self.request, &self.file.path);
         let beside = path.rsplit_once('/').map_or("", |(directory, _)| directory);
         let main = request.build.context.as_deref().unwrap_or(beside);
-        let named = request.build.contexts.iter();
-        let named = named.map(|(name, directory)| (name.as_str(), directory.as_str(), None));
+        let contexts = request.build.contexts.iter();
+        let contexts = contexts.map(|(name, directory)| (name.as_str(), directory.as_str(), None));
         let own_rules = Some(format!("{path}.dockerignore"));
-        for (name, directory, rules) in named.chain([("", main, own_rules)]) {
+        for (name, directory, rules) in contexts.chain([("", main, own_rules)]) {
             let directory = clean(directory);
             if !directory.is_empty() && !request.files.may_have(&directory) {
                 let message = format!("the repository has no directory {}", shorten(&directory));
@@ -192,9 +192,9 @@ impl StageExpander<'_> {
         stored.secret_ids.insert(id.to_owned(), name.clone());
         for delivery in deliveries {
             let name = name.clone();
-            let wanted = SecretUse { name, delivery };
-            if !stored.secrets.contains(&wanted) {
-                stored.secrets.push(wanted);
+            let secret_use = SecretUse { name, delivery };
+            if !stored.secrets.contains(&secret_use) {
+                stored.secrets.push(secret_use);
             }
         }
         Ok(())
@@ -237,6 +237,6 @@ impl StageExpander<'_> {
 }
 
 fn is_proxy_argument(name: &str) -> bool {
-    let mut known = PROXY_ARGUMENTS.iter();
-    known.any(|known| known.eq_ignore_ascii_case(name))
+    let mut proxy_name = PROXY_ARGUMENTS.iter();
+    proxy_name.any(|proxy_name| proxy_name.eq_ignore_ascii_case(name))
 }

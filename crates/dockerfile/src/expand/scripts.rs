@@ -17,7 +17,7 @@ const DEPTH_MAX: usize = 4;
 
 /// The words of a file's commands that may be scripts. None if a command converts line endings.
 pub(super) fn script_words(file: &ParsedDockerfile) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut all_words = Vec::new();
     for placed in file.stages.iter().flat_map(|stage| &stage.instructions) {
         let command = match &placed.parsed {
             Instruction::Run(run) => &run.command,
@@ -43,15 +43,15 @@ pub(super) fn script_words(file: &ParsedDockerfile) -> Vec<String> {
         for command in text.split([';', '&', '|', '\n', '(', ')']) {
             let words = command.split_whitespace().enumerate();
             let words = words.filter(|(index, word)| *index == 0 || word.ends_with(".sh"));
-            found.extend(words.map(|(_, word)| clean(word.trim_matches(['"', '\'']))));
+            all_words.extend(words.map(|(_, word)| clean(word.trim_matches(['"', '\'']))));
         }
     }
     // The last ones include the entry point.
-    let mut seen = BTreeSet::new();
-    let distinct = found
+    let mut seen_words = BTreeSet::new();
+    let distinct = all_words
         .into_iter()
         .rev()
-        .filter(|word| seen.insert(word.clone()));
+        .filter(|word| seen_words.insert(word.clone()));
     distinct.take(WORDS_MAX).collect()
 }
 

@@ -194,11 +194,11 @@ impl<'a> StageExpander<'a> {
         index: usize,
         line: u32,
     ) -> InstructionResult<StageName> {
-        let shown = shorten(name);
+        let short_name = shorten(name);
         if name.contains('$') {
             let hint = "add a stage `FROM $VARIABLE AS NAME`, and use that name";
             return refuse(
-                format!("`--from` cannot have a variable, found `{shown}`"),
+                format!("`--from` cannot have a variable, found `{short_name}`"),
                 hint,
             );
         }
@@ -207,7 +207,7 @@ impl<'a> StageExpander<'a> {
             .ok()
             .or_else(|| self.file.stage_named(name));
         if own.is_some_and(|own| own >= index) {
-            let message = format!("`{shown}` is not an earlier stage");
+            let message = format!("`{short_name}` is not an earlier stage");
             return refuse(message, "name a stage that is defined above this one");
         }
         let base = match self.resolve(name, own, line)? {
@@ -219,8 +219,8 @@ impl<'a> StageExpander<'a> {
             return Ok(stage);
         }
         let mut images = self.images.iter();
-        if let Some(known) = images.find(|known| is_same_base(&known.from, &base)) {
-            return Ok(known.name.clone());
+        if let Some(image) = images.find(|image| is_same_base(&image.from, &base)) {
+            return Ok(image.name.clone());
         }
         let stage = format!("{}.{}-image", self.request.name, self.images.len() + 1);
         self.images.push(BuildStage::new(stage.clone(), base));
@@ -278,13 +278,13 @@ fn is_same_base(one: &BaseImage, other: &BaseImage) -> bool {
 /// All stages run on the bake's architecture, without emulation.
 fn check_platform(platform: &str, arch: &str) -> InstructionResult<()> {
     let lowercase = platform.to_ascii_lowercase();
-    let named = match lowercase.strip_prefix("linux/").unwrap_or(&lowercase) {
+    let platform_arch = match lowercase.strip_prefix("linux/").unwrap_or(&lowercase) {
         "" | "linux" => arch,
         "x86_64" | "amd64/v1" => "amd64",
         "aarch64" | "arm64/v8" => "arm64",
         other => other,
     };
-    if named != arch {
+    if platform_arch != arch {
         let message = format!(
             "the platform `{}` is not the bake's, linux/{arch}",
             shorten(platform)

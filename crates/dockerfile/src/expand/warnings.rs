@@ -70,13 +70,17 @@ impl StageExpander<'_> {
         let stages = &self.file.stages;
         let earlier = stages[..index].iter();
         let earlier = earlier.filter_map(|stage| stage.from.name.as_deref());
-        let shown = shorten(name);
+        let short_name = shorten(name);
         let hint = match nearest(name, earlier) {
-            Some(meant) => format!("did you mean `{meant}`? For the image, write `{shown}:latest`"),
+            Some(meant) => {
+                format!("did you mean `{meant}`? For the image, write `{short_name}:latest`")
+            }
             None if line == stages[index].header.line => return,
-            None => format!("name an earlier stage `AS {shown}`, or write `{shown}:latest`"),
+            None => {
+                format!("name an earlier stage `AS {short_name}`, or write `{short_name}:latest`")
+            }
         };
-        let message = format!("`{shown}` is not a stage, so it is pulled from Docker Hub");
+        let message = format!("`{short_name}` is not a stage, so it is pulled from Docker Hub");
         self.warn(message, hint, line);
     }
 }

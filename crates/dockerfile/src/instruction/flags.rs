@@ -15,14 +15,14 @@ const REPEATABLE: [&str; 3] = ["device", "exclude", "mount"];
 pub(crate) struct InstructionFlags(Vec<(String, String)>);
 
 impl InstructionFlags {
-    /// Returns the flags and the text after them. `known` lists the valid names between blanks.
+    /// Returns the flags and the text after them. `known_flags` lists the valid names between blanks.
     pub(super) fn parse<'a>(
         keyword: &str,
-        known: &str,
+        known_flags: &str,
         text: &'a str,
         escape: char,
     ) -> InstructionResult<(InstructionFlags, &'a str)> {
-        let known: Vec<&str> = known.split_whitespace().collect();
+        let known_flags: Vec<&str> = known_flags.split_whitespace().collect();
         let (mut flags, mut rest) = (InstructionFlags::default(), text);
         while let Some(after) = rest.strip_prefix("--") {
             let (word, later) = after.split_at(word_length(after, escape));
@@ -32,9 +32,9 @@ impl InstructionFlags {
             }
             let word = unquote(word, escape);
             let name = word.split('=').next().unwrap_or_default();
-            if !known.contains(&name) {
+            if !known_flags.contains(&name) {
                 let message = format!("{keyword} has no flag `--{}`", shorten(name));
-                return refuse(message, suggest(name, &known));
+                return refuse(message, suggest(name, &known_flags));
             }
             if !REPEATABLE.contains(&name) && flags.get(name).is_some() {
                 return refuse(format!("`--{name}` is repeated"), "keep one");
@@ -56,14 +56,14 @@ impl InstructionFlags {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(own, _)| own == name);
-        found.map(|(_, value)| value.as_str())
+        let flag = self.0.iter().find(|(own, _)| own == name);
+        flag.map(|(_, value)| value.as_str())
     }
 
     /// Every value of a repeatable flag.
     pub(crate) fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        let found = self.0.iter().filter(move |(own, _)| own == name);
-        found.map(|(_, value)| value.as_str())
+        let matches = self.0.iter().filter(move |(own, _)| own == name);
+        matches.map(|(_, value)| value.as_str())
     }
 
     /// The value of a flag that needs none, if it is given.

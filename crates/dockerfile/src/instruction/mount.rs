@@ -44,11 +44,11 @@ impl MountOptions {
     pub(super) fn parse(text: &str) -> InstructionResult<MountOptions> {
         let mut options = BTreeMap::new();
         for field in fields(text) {
-            let (written, value) = match field.split_once('=') {
+            let (spelling, value) = match field.split_once('=') {
                 Some((name, value)) => (name, Some(value)),
                 None => (field.as_str(), None),
             };
-            let lowercase = written.to_ascii_lowercase();
+            let lowercase = spelling.to_ascii_lowercase();
             let name = match lowercase.as_str() {
                 "src" => "source",
                 "dst" | "destination" => "target",
@@ -58,23 +58,26 @@ impl MountOptions {
             };
             let is_switch = matches!(name, "ro" | "rw" | "required");
             let Some(value) = value.or_else(|| is_switch.then_some("true")) else {
-                let message = format!("the mount option `{}` has no value", shorten(written));
+                let message = format!("the mount option `{}` has no value", shorten(spelling));
                 return refuse(message, "write `NAME=value`, with commas between options");
             };
             options.insert(name.to_owned(), value.to_owned());
         }
-        let written = options.remove("type");
-        let written = written.as_deref().unwrap_or("bind");
+        let spelling = options.remove("type");
+        let spelling = spelling.as_deref().unwrap_or("bind");
         let mut kinds = KINDS.into_iter();
-        let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(written))
+        let Some((_, kind, own)) = kinds.find(|(name, ..)| name.eq_ignore_ascii_case(spelling))
         else {
-            let message = format!("`{}` is not a mount type", shorten(written));
-            return refuse(message, suggest(written, &KINDS.map(|(name, ..)| name)));
+            let message = format!("`{}` is not a mount type", shorten(spelling));
+            return refuse(message, suggest(spelling, &KINDS.map(|(name, ..)| name)));
         };
-        let known: Vec<&str> = own.split(' ').chain(["target", "ro", "rw"]).collect();
-        if let Some(name) = options.keys().find(|name| !known.contains(&name.as_str())) {
-            let message = format!("a {written} mount has no option `{}`", shorten(name));
-            return refuse(message, suggest(name, &known));
+        let known_options: Vec<&str> = own.split(' ').chain(["target", "ro", "rw"]).collect();
+        if let Some(name) = options
+            .keys()
+            .find(|name| !known_options.contains(&name.as_str()))
+        {
+            let message = format!("a {spelling} mount has no option `{}`", shorten(name));
+            return refuse(message, suggest(name, &known_options));
         }
         Ok(MountOptions { kind, options })
     }

@@ -18,10 +18,13 @@ impl StageState {
     /// A copy of nothing, which creates the directory for the current user.
     pub(super) fn lower_workdir(
         &mut self,
-        written: &str,
+        raw_path: &str,
         stored: &DockerInstruction,
     ) -> InstructionResult<CopyFiles> {
-        let path = bounded(absolute(self.workdir(), &self.scope(stored).word(written)?))?;
+        let path = bounded(absolute(
+            self.workdir(),
+            &self.scope(stored).word(raw_path)?,
+        ))?;
         self.config.workdir = Some(path.clone());
         Ok(CopyFiles {
             owner: self.config.user.clone(),
@@ -81,9 +84,9 @@ impl StageState {
     }
 
     /// The absolute destination, with a final slash if it must be a directory.
-    fn destination(&self, written: &str) -> InstructionResult<String> {
-        let mut path = absolute(self.workdir(), written);
-        let last = written.rsplit('/').next().unwrap_or_default();
+    fn destination(&self, raw_path: &str) -> InstructionResult<String> {
+        let mut path = absolute(self.workdir(), raw_path);
+        let last = raw_path.rsplit('/').next().unwrap_or_default();
         if matches!(last, "" | "." | "..") && !path.ends_with('/') {
             path.push('/');
         }
@@ -141,17 +144,17 @@ fn sources(
 /// Accepts only one download with a checksum: a layer's key must be known before the download.
 fn check_remote(copy: &CopyInstruction, source: &str) -> InstructionResult<()> {
     let repository = source.split(['#', '?']).next().unwrap_or(source);
-    let shown = shorten(source);
+    let short_source = shorten(source);
     if !copy.is_add {
-        return refuse(format!("COPY cannot download {shown}"), "use ADD");
+        return refuse(format!("COPY cannot download {short_source}"), "use ADD");
     }
     if !source.starts_with("http") || repository.ends_with(".git") {
-        let message = format!("ADD of the Git repository {shown} is not supported");
+        let message = format!("ADD of the Git repository {short_source} is not supported");
         return refuse(message, "clone it with `RUN git clone`");
     }
     if copy.flags.get("checksum").is_none() {
         let hint = "add `--checksum=sha256:DIGEST`, or download it with `RUN curl`";
-        return refuse(format!("ADD of {shown} needs a checksum"), hint);
+        return refuse(format!("ADD of {short_source} needs a checksum"), hint);
     }
     if copy.paths.len() + copy.heredocs.len() > 1 {
         return refuse(

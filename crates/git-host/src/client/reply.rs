@@ -49,20 +49,20 @@ impl HostReply {
 
     /// How long the login must send nothing. `now` is the time since 1970.
     pub(super) fn pause(&self, now: Duration) -> Option<Duration> {
-        let asked = retry_after(&self.headers);
+        let requested_delay = retry_after(&self.headers);
         let is_used_up = self.header("x-ratelimit-remaining") == Some("0");
         let is_limited = match self.status.as_u16() {
             429 => true,
-            403 => asked.is_some() || is_used_up || self.mentions("rate limit"),
+            403 => requested_delay.is_some() || is_used_up || self.mentions("rate limit"),
             // Azure DevOps asks for a pause before it starts to reject requests.
-            200..=299 => asked.is_some(),
+            200..=299 => requested_delay.is_some(),
             _ => false,
         };
         let reset = self.header("x-ratelimit-reset").filter(|_| is_used_up);
         let reset = reset.or_else(|| self.header("ratelimit-reset"));
         let reset = reset.and_then(|seconds| seconds.parse().ok());
         let reset = reset.map(|at| Duration::from_secs(at).saturating_sub(now));
-        let pause = asked.or(reset).unwrap_or(PAUSE_DEFAULT);
+        let pause = requested_delay.or(reset).unwrap_or(PAUSE_DEFAULT);
         is_limited.then(|| pause.clamp(PAUSE_MIN, PAUSE_MAX))
     }
 

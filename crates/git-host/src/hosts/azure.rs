@@ -41,32 +41,32 @@ pub(crate) async fn pull_requests(
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
     let repository = repository(client);
     let path = format!("{repository}/pullrequests?{VERSION}&searchCriteria.status=active");
-    let listed = list_pull_requests(client, &path).await?;
-    Ok(listed.iter().map(|it| pull_request(client, it)).collect())
+    let listing = list_pull_requests(client, &path).await?;
+    Ok(listing.iter().map(|it| pull_request(client, it)).collect())
 }
 
-fn pull_request(client: &GitHostClient, listed: &Value) -> OpenPullRequest {
-    let number = listed["pullRequestId"].as_u64().unwrap_or_default();
+fn pull_request(client: &GitHostClient, entry: &Value) -> OpenPullRequest {
+    let number = entry["pullRequestId"].as_u64().unwrap_or_default();
     let branch = |pointer: &str| {
-        let reference = text_at(listed, pointer);
+        let reference = text_at(entry, pointer);
         let name = reference.strip_prefix(BRANCH_PREFIX);
         name.unwrap_or(reference).to_owned()
     };
-    let source = text_at(listed, "/sourceRefName");
-    let fork = !listed["forkSource"].is_null() || !source.starts_with(BRANCH_PREFIX);
+    let source = text_at(entry, "/sourceRefName");
+    let fork = !entry["forkSource"].is_null() || !source.starts_with(BRANCH_PREFIX);
     let (project, name) = names(client);
     OpenPullRequest {
         number,
-        title: text_at(listed, "/title").to_owned(),
-        author: text_at(listed, "/createdBy/displayName").to_owned(),
-        head: text_at(listed, "/lastMergeSourceCommit/commitId").to_owned(),
-        source_branch: match listed["forkSource"]["name"].is_string() {
+        title: text_at(entry, "/title").to_owned(),
+        author: text_at(entry, "/createdBy/displayName").to_owned(),
+        head: text_at(entry, "/lastMergeSourceCommit/commitId").to_owned(),
+        source_branch: match entry["forkSource"]["name"].is_string() {
             true => branch("/forkSource/name"),
             false => branch("/sourceRefName"),
         },
         target_branch: branch("/targetRefName"),
         fork,
-        draft: listed["isDraft"] == true,
+        draft: entry["isDraft"] == true,
         // A fork's branch is not in this repository, but its commit is a parent of the merge.
         fetch_ref: match fork {
             true => format!("refs/pull/{number}/merge"),
@@ -141,13 +141,13 @@ pub(crate) async fn register_webhook(
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
     let call = HostCall::get(Repository, format!("{}?{VERSION}", repository(client)));
-    let found = client.call(&call).await?;
-    let (project, id) = (text_at(&found, "/project/id"), text_at(&found, "/id"));
+    let response = client.call(&call).await?;
+    let (project, id) = (text_at(&response, "/project/id"), text_at(&response, "/id"));
     let subscriptions = "/_apis/hooks/subscriptions";
     let path = format!("{subscriptions}?{VERSION}&publisherId=tfs&consumerId=webHooks");
-    let listed = entries(client, client.call(&HostCall::get(Webhooks, path)).await?)?;
+    let existing_hooks = entries(client, client.call(&HostCall::get(Webhooks, path)).await?)?;
     for event in EVENTS {
-        let existing = listed.iter().find(|it| {
+        let existing = existing_hooks.iter().find(|it| {
             text_at(it, "/eventType") == event
                 && text_at(it, "/consumerInputs/url") == target.url
                 && text_at(it, "/publisherInputs/repository") == id

@@ -50,16 +50,16 @@ pub(crate) async fn pull_requests(
 /// `None` if it comes from a fork that is deleted or that the token cannot read.
 async fn pull_request(
     client: &GitHostClient,
-    listed: &Value,
+    entry: &Value,
 ) -> Result<Option<OpenPullRequest>, GitHostError> {
     let name = "/source/repository/full_name";
-    let fork = !is_same(listed, name, "/destination/repository/full_name");
-    let Some((workspace, slug)) = text_at(listed, name).split_once('/') else {
+    let fork = !is_same(entry, name, "/destination/repository/full_name");
+    let Some((workspace, slug)) = text_at(entry, name).split_once('/') else {
         return Ok(None);
     };
     let source = format!("{}/{}", encoded(workspace), encoded(slug));
     // Lists have only the first 12 digits.
-    let mut head = text_at(listed, "/source/commit/hash").to_owned();
+    let mut head = text_at(entry, "/source/commit/hash").to_owned();
     if !head.is_empty() && !is_commit_id(&head) {
         let commit = encoded(&head);
         let path = format!("/repositories/{source}/commit/{commit}?fields=hash");
@@ -71,19 +71,19 @@ async fn pull_request(
             Err(error) => return Err(error),
         };
     }
-    let branch = text_at(listed, "/source/branch/name");
+    let branch = text_at(entry, "/source/branch/name");
     Ok(Some(OpenPullRequest {
-        number: listed["id"].as_u64().unwrap_or_default(),
-        title: text_at(listed, "/title").to_owned(),
-        author: text_at(listed, "/author/display_name").to_owned(),
+        number: entry["id"].as_u64().unwrap_or_default(),
+        title: text_at(entry, "/title").to_owned(),
+        author: text_at(entry, "/author/display_name").to_owned(),
         head,
         source_branch: branch.to_owned(),
-        target_branch: text_at(listed, "/destination/branch/name").to_owned(),
+        target_branch: text_at(entry, "/destination/branch/name").to_owned(),
         fork,
-        draft: listed["draft"] == true,
+        draft: entry["draft"] == true,
         fetch_ref: format!("refs/heads/{branch}"),
         fetch_url: fork.then(|| format!("{}/{source}.git", site(client))),
-        link: text_at(listed, "/links/html/href").to_owned(),
+        link: text_at(entry, "/links/html/href").to_owned(),
     }))
 }
 
@@ -124,8 +124,8 @@ pub(crate) async fn register_webhook(
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
     let hooks = format!("{}/hooks", repository(client));
-    let mut listed = list(client, Webhooks, &hooks).await?.into_iter();
-    let existing = listed.find(|hook| text_at(hook, "/url") == target.url);
+    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let existing = existing_hooks.find(|hook| text_at(hook, "/url") == target.url);
     let body = json!({
         "description": "Oast",
         "url": target.url,

@@ -48,8 +48,10 @@ pub(crate) async fn post(
     let status = &report.status;
     let name = line(&status.context, NAME_MAX);
     let query = format!("filter=all&check_name={}", encoded(&name));
-    let listed = own_checks(client, &status.commit, &query).await?;
-    let existing = listed.iter().max_by_key(|check| check["id"].as_u64());
+    let existing_checks = own_checks(client, &status.commit, &query).await?;
+    let existing = existing_checks
+        .iter()
+        .max_by_key(|check| check["id"].as_u64());
     let (progress, conclusion) = match status.state {
         CommitState::Pending => ("queued", None),
         CommitState::Running => ("in_progress", None),

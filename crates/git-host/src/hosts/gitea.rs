@@ -35,8 +35,8 @@ pub(crate) async fn post_status(
     if reply.status == StatusCode::INTERNAL_SERVER_ERROR {
         let commit = &status.commit;
         let path = format!("{}/commits/{commit}/statuses?limit=1", repository(client));
-        let found = client.send(&HostCall::get(Statuses, path)).await?;
-        if found.status == StatusCode::NOT_FOUND {
+        let response = client.send(&HostCall::get(Statuses, path)).await?;
+        if response.status == StatusCode::NOT_FOUND {
             let message = format!("cannot post statuses: Gitea does not have commit {commit}");
             return Err(GitHostError::permanent(message));
         }

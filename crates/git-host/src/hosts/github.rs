@@ -29,27 +29,27 @@ pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
     let path = format!("{}/pulls?state=open", repository(client));
-    let listed = list_pull_requests(client, &path).await?;
-    Ok(listed.iter().map(pull_request).collect())
+    let listing = list_pull_requests(client, &path).await?;
+    Ok(listing.iter().map(pull_request).collect())
 }
 
-fn pull_request(listed: &Value) -> OpenPullRequest {
-    let number = listed["number"].as_u64().unwrap_or_default();
-    let source = text_at(listed, "/head/ref");
+fn pull_request(entry: &Value) -> OpenPullRequest {
+    let number = entry["number"].as_u64().unwrap_or_default();
+    let source = text_at(entry, "/head/ref");
     // Any reader can push a pull request to Gitea without a fork. It then has no branch.
     let has_branch = !source.starts_with("refs/");
     OpenPullRequest {
         number,
-        title: text_at(listed, "/title").to_owned(),
-        author: text_at(listed, "/user/login").to_owned(),
-        head: text_at(listed, "/head/sha").to_owned(),
+        title: text_at(entry, "/title").to_owned(),
+        author: text_at(entry, "/user/login").to_owned(),
+        head: text_at(entry, "/head/sha").to_owned(),
         source_branch: source.to_owned(),
-        target_branch: text_at(listed, "/base/ref").to_owned(),
-        fork: !(has_branch && is_same(listed, "/head/repo/id", "/base/repo/id")),
-        draft: listed["draft"] == true,
+        target_branch: text_at(entry, "/base/ref").to_owned(),
+        fork: !(has_branch && is_same(entry, "/head/repo/id", "/base/repo/id")),
+        draft: entry["draft"] == true,
         fetch_ref: format!("refs/pull/{number}/head"),
         fetch_url: None,
-        link: text_at(listed, "/html_url").to_owned(),
+        link: text_at(entry, "/html_url").to_owned(),
     }
 }
 
@@ -96,12 +96,12 @@ pub(crate) async fn post_deployment(
         "{deployments}?sha={}&environment={environment}",
         report.commit
     );
-    let mut listed = list(client, Deployments, &path).await?.into_iter();
-    let (deployment, writes) = match listed.find(|it| text_at(it, "/payload/rollout") == report.id)
-    {
-        Some(existing) => (existing, 1),
-        None => (client.call(&deployment_call(client, report)).await?, 2),
-    };
+    let mut existing_deployments = list(client, Deployments, &path).await?.into_iter();
+    let (deployment, writes) =
+        match existing_deployments.find(|it| text_at(it, "/payload/rollout") == report.id) {
+            Some(existing) => (existing, 1),
+            None => (client.call(&deployment_call(client, report)).await?, 2),
+        };
     let state = match report.state {
         DeploymentState::Queued => "queued",
         DeploymentState::Pending => "pending",
@@ -135,8 +135,8 @@ pub(crate) async fn register_webhook(
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
     let hooks = format!("{}/hooks", repository(client));
-    let mut listed = list(client, Webhooks, &hooks).await?.into_iter();
-    let existing = listed.find(|hook| text_at(hook, "/config/url") == target.url);
+    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let existing = existing_hooks.find(|hook| text_at(hook, "/config/url") == target.url);
     let body = json!({ "active": true, "events": EVENTS, "config": hook_config(target) });
     let call = match existing.and_then(|hook| hook["id"].as_u64()) {
         Some(id) => HostCall::write(Webhooks, Method::PATCH, format!("{hooks}/{id}"), body),

@@ -26,24 +26,24 @@ pub(crate) async fn pull_requests(
     client: &GitHostClient,
 ) -> Result<Vec<OpenPullRequest>, GitHostError> {
     let path = format!("{}/merge_requests?state=opened", repository(client));
-    let listed = list_pull_requests(client, &path).await?;
-    Ok(listed.iter().map(pull_request).collect())
+    let listing = list_pull_requests(client, &path).await?;
+    Ok(listing.iter().map(pull_request).collect())
 }
 
-fn pull_request(listed: &Value) -> OpenPullRequest {
-    let number = listed["iid"].as_u64().unwrap_or_default();
+fn pull_request(entry: &Value) -> OpenPullRequest {
+    let number = entry["iid"].as_u64().unwrap_or_default();
     OpenPullRequest {
         number,
-        title: text_at(listed, "/title").to_owned(),
-        author: text_at(listed, "/author/username").to_owned(),
-        head: text_at(listed, "/sha").to_owned(),
-        source_branch: text_at(listed, "/source_branch").to_owned(),
-        target_branch: text_at(listed, "/target_branch").to_owned(),
-        fork: !is_same(listed, "/source_project_id", "/target_project_id"),
-        draft: listed["draft"] == true,
+        title: text_at(entry, "/title").to_owned(),
+        author: text_at(entry, "/author/username").to_owned(),
+        head: text_at(entry, "/sha").to_owned(),
+        source_branch: text_at(entry, "/source_branch").to_owned(),
+        target_branch: text_at(entry, "/target_branch").to_owned(),
+        fork: !is_same(entry, "/source_project_id", "/target_project_id"),
+        draft: entry["draft"] == true,
         fetch_ref: head_ref(number),
         fetch_url: None,
-        link: text_at(listed, "/web_url").to_owned(),
+        link: text_at(entry, "/web_url").to_owned(),
     }
 }
 
@@ -89,8 +89,8 @@ pub(crate) async fn register_webhook(
     target: &WebhookTarget,
 ) -> Result<(), GitHostError> {
     let hooks = format!("{}/hooks", repository(client));
-    let mut listed = list(client, Webhooks, &hooks).await?.into_iter();
-    let existing = listed.find(|hook| text_at(hook, "/url") == target.url);
+    let mut existing_hooks = list(client, Webhooks, &hooks).await?.into_iter();
+    let existing = existing_hooks.find(|hook| text_at(hook, "/url") == target.url);
     let body = json!({
         "url": target.url,
         "token": target.secret.expose(),

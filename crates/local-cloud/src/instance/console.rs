@@ -54,14 +54,17 @@ pub(super) fn capture(
 ) -> ConsoleTail {
     let tail = ConsoleTail::default();
     let (stdout, stderr) = (sandbox.stdout.take(), sandbox.stderr.take());
-    let kept = tail.clone();
+    let shared_tail = tail.clone();
     tasks.spawn("console", TaskPolicy::BACKGROUND, async move {
         let file = tokio::fs::File::create(&path).await;
         if let Err(err) = &file {
             tracing::warn!(%path, %err, "Cannot save the console output of an instance.");
         }
         let file = Arc::new(tokio::sync::Mutex::new((file.ok(), FILE_MAX)));
-        let copies = (copy(stdout, &kept, &file), copy(stderr, &kept, &file));
+        let copies = (
+            copy(stdout, &shared_tail, &file),
+            copy(stderr, &shared_tail, &file),
+        );
         tokio::join!(copies.0, copies.1);
     });
     tail

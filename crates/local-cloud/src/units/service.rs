@@ -391,9 +391,9 @@ fn expand(text: &str, unit: &str) -> Result<String, String> {
             Some('E') => out.push_str("/etc"),
             Some('T') => out.push_str("/tmp"),
             other => {
-                let shown = other.map(String::from).unwrap_or_default();
+                let specifier = other.map(String::from).unwrap_or_default();
                 return Err(format!(
-                    "the specifier %{shown} is not supported without the image's init"
+                    "the specifier %{specifier} is not supported without the image's init"
                 ));
             }
         }

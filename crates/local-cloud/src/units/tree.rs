@@ -111,17 +111,17 @@ impl ImageTree {
     #[must_use]
     pub fn resolve(&self, path: &str) -> Option<Utf8PathBuf> {
         let mut rest: VecDeque<String> = parts(Utf8Path::new(path)).collect();
-        let mut done = Utf8PathBuf::from("/");
+        let mut resolved_path = Utf8PathBuf::from("/");
         let mut links = 0;
         while let Some(part) = rest.pop_front() {
             if part == ".." {
-                done.pop();
+                resolved_path.pop();
                 continue;
             }
-            let next = done.join(&part);
+            let next = resolved_path.join(&part);
             let (file, meta) = self.find(&next)?;
             if !meta.is_symlink() {
-                done = next;
+                resolved_path = next;
                 continue;
             }
             links += 1;
@@ -130,13 +130,13 @@ impl ImageTree {
             }
             let target = Utf8PathBuf::from_path_buf(fs::read_link(file).ok()?).ok()?;
             if target.is_absolute() {
-                done = Utf8PathBuf::from("/");
+                resolved_path = Utf8PathBuf::from("/");
             }
             for part in parts(&target).collect::<Vec<_>>().into_iter().rev() {
                 rest.push_front(part);
             }
         }
-        self.find(&done).map(|_| done)
+        self.find(&resolved_path).map(|_| resolved_path)
     }
 
     /// The topmost entry at a path whose parent directories are not links.

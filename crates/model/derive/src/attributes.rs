@@ -9,10 +9,10 @@ use syn::{Attribute, Error, Expr, ExprLit, Ident, Lit, Result, Token};
 pub struct AttributeOptions(Vec<(String, Vec<Expr>)>);
 
 impl AttributeOptions {
-    /// Parses all attributes called `attribute`. `known` lists the options, separated by spaces.
+    /// Parses all attributes called `attribute`. `known_keys` lists the options, separated by spaces.
     ///
     /// A leading expression that starts with a capital letter is the option `format`.
-    pub fn parse(attributes: &[Attribute], attribute: &str, known: &str) -> Result<Self> {
+    pub fn parse(attributes: &[Attribute], attribute: &str, known_keys: &str) -> Result<Self> {
         let mut options = Vec::new();
         for found in attributes.iter().filter(|a| a.path().is_ident(attribute)) {
             for item in found.parse_args_with(Punctuated::<Expr, Token![,]>::parse_terminated)? {
@@ -24,10 +24,10 @@ impl AttributeOptions {
                     Expr::Call(call) => (text(&call.func), call.args.iter().cloned().collect()),
                     flag => (text(flag), Vec::new()),
                 };
-                if !known.split(' ').any(|option| option == name) {
+                if !known_keys.split(' ').any(|option| option == name) {
                     return Err(Error::new_spanned(
                         item,
-                        format!("expected one of: {known}"),
+                        format!("expected one of: {known_keys}"),
                     ));
                 }
                 options.push((name, values));

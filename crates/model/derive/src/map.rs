@@ -168,8 +168,8 @@ fn choice(data: &DataEnum, options: &AttributeOptions) -> Result<(OperationCode,
     let mut variants: Vec<_> = data.variants.iter().collect();
     variants.sort_by_key(|variant| {
         let name = variant.ident.to_string();
-        let mut listed = order.split([' ', '"']);
-        listed
+        let mut order_words = order.split([' ', '"']);
+        order_words
             .position(|key| key.eq_ignore_ascii_case(&name))
             .unwrap_or(usize::MAX)
     });

@@ -27,7 +27,7 @@ impl FleetDemand {
     pub(super) fn of(
         fleet: &FleetRecord,
         policy: &ScalePolicy,
-        seen: &ObservedFleet,
+        observation: &ObservedFleet,
         wall: Timestamp,
     ) -> FleetDemand {
         let mut demand = FleetDemand {
@@ -36,10 +36,10 @@ impl FleetDemand {
             gap: None,
         };
         if let Some(target) = policy.cpu.filter(|_| fleet.total() > 0) {
-            demand.add_cpu(target, seen);
+            demand.add_cpu(target, observation);
         }
         if let Some(query) = &policy.prometheus {
-            demand.add_query(query, seen.load.query.as_ref());
+            demand.add_query(query, observation.load.query.as_ref());
         }
         for item in &policy.schedule {
             let opens = item.window.opens.clone();
@@ -50,7 +50,7 @@ impl FleetDemand {
             }
         }
         demand.size = demand.size.max(fleet.spec.size_bounds().0);
-        if let Some(gap) = unserved(fleet, seen) {
+        if let Some(gap) = unserved(fleet, observation) {
             demand.gap = Some(gap);
         }
         demand
@@ -67,13 +67,17 @@ impl FleetDemand {
     }
 
     /// Unmeasured instances count as idle, so their start never causes another scale-out.
-    fn add_cpu(&mut self, target: u32, seen: &ObservedFleet) {
+    fn add_cpu(&mut self, target: u32, observation: &ObservedFleet) {
         let Some(CpuLoad {
             instances,
             thousandths,
-        }) = seen.load.cpu.filter(|cpu| cpu.instances > 0)
+        }) = observation.load.cpu.filter(|cpu| cpu.instances > 0)
         else {
-            let why = match seen.instances.iter().any(|view| view.guest.is_some()) {
+            let why = match observation
+                .instances
+                .iter()
+                .any(|view| view.guest.is_some())
+            {
                 true => "no instance has reported its CPU usage yet",
                 false => "CPU is unknown, because the image has no `app` services",
             };
@@ -87,7 +91,7 @@ impl FleetDemand {
             target,
         };
         self.raise(u32::try_from(needed).unwrap_or(u32::MAX), cause);
-        let serving = seen
+        let serving = observation
             .instances
             .iter()
             .filter(|view| view.available())
@@ -118,8 +122,8 @@ impl FleetDemand {
 
 /// A scale-in removes the last instances, which may be the only ones that work. Instances that it
 /// would remove anyway do not hold it up, or a failed scale-out could never be undone.
-fn unserved(fleet: &FleetRecord, seen: &ObservedFleet) -> Option<String> {
-    let serving = seen.instances.iter().filter(|view| view.available());
+fn unserved(fleet: &FleetRecord, observation: &ObservedFleet) -> Option<String> {
+    let serving = observation.instances.iter().filter(|view| view.available());
     let serving: BTreeSet<_> = serving.map(|view| &view.name).collect();
     let mut smallest = fleet.spec.clone();
     for set in &mut smallest.sets {

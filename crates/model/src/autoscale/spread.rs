@@ -16,13 +16,13 @@ pub(super) struct SetSizes {
 }
 
 /// Adds or removes instances one by one until the fleet has `goal` of them.
-pub(super) fn resize(fleet: &FleetSpec, seen: &ObservedFleet, goal: u32) -> SetSizes {
+pub(super) fn resize(fleet: &FleetSpec, observation: &ObservedFleet, goal: u32) -> SetSizes {
     let size: u32 = fleet.sets.iter().map(|set| set.count).sum();
     let mut sets = fleet.sets.clone();
     let obstacle = match goal.checked_sub(size) {
         Some(0) => None,
-        Some(more) => grow(&mut sets, seen, more),
-        None => shrink(&mut sets, seen, size - goal),
+        Some(more) => grow(&mut sets, observation, more),
+        None => shrink(&mut sets, observation, size - goal),
     };
     let pairs = sets.into_iter().zip(&fleet.sets);
     let changed = pairs.filter(|(new, old)| new.count != old.count);
@@ -44,12 +44,15 @@ fn number_in(set: &ScaleSet, view: &InstanceView) -> Option<u32> {
 }
 
 /// Stays within the quota: instances that cannot be created would use up the budget of rollouts.
-fn grow(sets: &mut [ScaleSet], seen: &ObservedFleet, more: u32) -> Option<String> {
-    let quotas = seen.room.iter();
+fn grow(sets: &mut [ScaleSet], observation: &ObservedFleet, more: u32) -> Option<String> {
+    let quotas = observation.room.iter();
     let mut room: BTreeMap<&RegionName, u32> =
         quotas.map(|room| (&room.region, room.instances)).collect();
     for set in sets.iter() {
-        let numbers = seen.instances.iter().filter_map(|one| number_in(set, one));
+        let numbers = observation
+            .instances
+            .iter()
+            .filter_map(|one| number_in(set, one));
         let existing = numbers.filter(|number| *number < set.count).count();
         let existing = u32::try_from(existing).unwrap_or(u32::MAX);
         // The quota does not include instances that are still to be created.
@@ -63,7 +66,7 @@ fn grow(sets: &mut [ScaleSet], seen: &ObservedFleet, more: u32) -> Option<String
             set.count < set.bounds().most && left != Some(&0)
         };
         let Some(set) = sets.iter_mut().filter(has_room).min_by_key(|set| fill(set)) else {
-            let mut quotas = seen.room.iter();
+            let mut quotas = observation.room.iter();
             let full = quotas.find(|quota| room.get(&quota.region) == Some(&0))?;
             return Some(format!("no quota left in {}: {}", full.region, full.limit));
         };
@@ -76,8 +79,11 @@ fn grow(sets: &mut [ScaleSet], seen: &ObservedFleet, more: u32) -> Option<String
 }
 
 /// A set loses its highest numbers, so it cannot shrink past a protected instance.
-fn shrink(sets: &mut [ScaleSet], seen: &ObservedFleet, fewer: u32) -> Option<String> {
-    let protected = seen.instances.iter().filter(|one| one.protected.is_some());
+fn shrink(sets: &mut [ScaleSet], observation: &ObservedFleet, fewer: u32) -> Option<String> {
+    let protected = observation
+        .instances
+        .iter()
+        .filter(|one| one.protected.is_some());
     let protected: Vec<&InstanceView> = protected.collect();
     let last_protected = |set: &ScaleSet| {
         let is_last = |view: &&InstanceView| {

@@ -57,9 +57,9 @@ pub fn definition_name(image: &str, region: &str) -> Option<RuleViolation> {
 
 /// The first value that occurs twice, ignoring case.
 pub(crate) fn duplicate(values: impl Iterator<Item = impl ToString>) -> Option<String> {
-    let mut seen = BTreeSet::new();
+    let mut seen_items = BTreeSet::new();
     let mut values = values.map(|value| value.to_string());
-    values.find(|value| !seen.insert(value.to_lowercase()))
+    values.find(|value| !seen_items.insert(value.to_lowercase()))
 }
 
 pub(crate) fn violated<const N: usize>(

@@ -83,18 +83,18 @@ impl<'de> ValueReader<'de> {
     }
 
     fn take(&mut self, length: usize) -> Result<&'de [u8], ValueReadError> {
-        let (taken, rest) = self
+        let (head, rest) = self
             .rest
             .split_at_checked(length)
             .ok_or(ValueReadError::Cut)?;
         self.rest = rest;
-        Ok(taken)
+        Ok(head)
     }
 
     fn number<const N: usize>(&mut self) -> Result<[u8; N], ValueReadError> {
-        let (taken, rest) = self.rest.split_first_chunk().ok_or(ValueReadError::Cut)?;
+        let (head, rest) = self.rest.split_first_chunk().ok_or(ValueReadError::Cut)?;
         self.rest = rest;
-        Ok(*taken)
+        Ok(*head)
     }
 
     fn peek(&self) -> Result<Marker, ValueReadError> {
@@ -379,10 +379,10 @@ struct VariantReader<'a, 'de> {
 }
 
 impl VariantReader<'_, '_> {
-    fn require_content(&self, wanted: &str) -> Result<(), ValueReadError> {
+    fn require_content(&self, expected: &str) -> Result<(), ValueReadError> {
         match self.has_content {
             true => Ok(()),
-            false => Err(de::Error::invalid_type(Unexpected::UnitVariant, &wanted)),
+            false => Err(de::Error::invalid_type(Unexpected::UnitVariant, &expected)),
         }
     }
 }

@@ -94,7 +94,7 @@ pub fn describe_rollout(rollout: &ReportedRollout) -> String {
 /// The errors of a failure that name a file and a line.
 pub fn annotations(run: &ReportedRun) -> Vec<SourceAnnotation> {
     let reason = run.reason.as_ref().map(ToString::to_string);
-    let mut found: Vec<SourceAnnotation> = Vec::new();
+    let mut annotations: Vec<SourceAnnotation> = Vec::new();
     let mut previous = String::new();
     for line in reason.iter().chain(&run.details).map(|line| one_line(line)) {
         // Rust prints the place below the error.
@@ -105,11 +105,11 @@ pub fn annotations(run: &ReportedRun) -> Vec<SourceAnnotation> {
             _ if line.contains("warning") => None,
             _ => annotation_of(&line),
         };
-        found.extend(annotation.filter(|annotation| !found.contains(annotation)));
+        annotations.extend(annotation.filter(|annotation| !annotations.contains(annotation)));
         previous = line;
     }
-    found.truncate(ANNOTATIONS_MAX);
-    found
+    annotations.truncate(ANNOTATIONS_MAX);
+    annotations
 }
 
 /// Reads `PATH:LINE[:COLUMN]: MESSAGE` or `PATH(LINE,COLUMN): MESSAGE`.

@@ -99,8 +99,8 @@ pub fn check(reader: &mut DocumentReader, node: &YamlNode, text: &str) {
         match reader.scope.declared.get(name) {
             None => {
                 let message = format!("there is no input `{name}`");
-                let known = reader.scope.declared.keys().map(String::as_str);
-                let hint = match crate::document::suggest::nearest(name, known) {
+                let declared_names = reader.scope.declared.keys().map(String::as_str);
+                let hint = match crate::document::suggest::nearest(name, declared_names) {
                     Some(near) => format!("did you mean `{near}`?"),
                     None => format!(
                         "declare it under `inputs:` as `{name}: {{ type: string, required: true }}`"

@@ -283,14 +283,14 @@ impl DocumentReader {
     fn warn_if_suspicious(&mut self, node: &YamlNode, text: &str, rule: TextRule) {
         match rule {
             TextRule::Command | TextRule::Query if !in_curly_quotes(text) => {
-                let Some((at, meant)) = lookalike(text) else {
+                let Some((at, intended_text)) = lookalike(text) else {
                     return;
                 };
                 let Some(c) = text[at..].chars().next() else {
                     return;
                 };
                 let message = format!(
-                    "found {c:?} (U+{:04X}) where {meant} was probably intended",
+                    "found {c:?} (U+{:04X}) where {intended_text} was probably intended",
                     u32::from(c)
                 );
                 let hint = "text from a web page or word processor often has such characters";
@@ -354,12 +354,12 @@ impl DocumentReader {
     /// `true` or `false`.
     pub fn boolean(&mut self, node: &YamlNode) -> Option<bool> {
         let text = self.scalar(node, "true or false")?;
-        let found = parse_bool(text);
-        if found.is_none() {
+        let boolean = parse_bool(text);
+        if boolean.is_none() {
             let message = format!("expected true or false, found `{}`", shorten(text));
             self.error(DiagnosticCode::WrongType, node.place, message);
         }
-        found
+        boolean
     }
 
     /// A whole number within limits, both included.

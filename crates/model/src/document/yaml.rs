@@ -263,8 +263,8 @@ impl<'t> TreeBuilder<'t> {
             (c.is_control() && !matches!(c, '\t' | '\n' | '\r' | '\u{85}'))
                 || matches!(c, '\u{fffe}' | '\u{ffff}')
         };
-        let found = self.text.char_indices().find(|(_, c)| is_wrong(c));
-        let Some((offset, c)) = found else {
+        let invalid_char = self.text.char_indices().find(|(_, c)| is_wrong(c));
+        let Some((offset, c)) = invalid_char else {
             return Ok(());
         };
         let message = format!(
@@ -337,19 +337,19 @@ impl<'t> TreeBuilder<'t> {
 
     /// Checks a tag that is not one of YAML's own.
     fn check_custom_tag(&mut self, tag: &Tag, place: TextSpan) -> Result<(), ParseStop> {
-        let written = tag.original();
+        let tag_text = tag.original();
         let own: &[&str] = match self.dialect {
             YamlDialect::Ansible => &["!", "!unsafe", "!vault", "!vault-encrypted"],
             YamlDialect::CloudInit | YamlDialect::Farm => &["!"],
         };
-        let is_known = own.contains(&written.as_str());
+        let is_known = own.contains(&tag_text.as_str());
         if is_known {
             return Ok(());
         }
         let message = format!(
             "{} does not support the tag `{}`",
             self.dialect.program(),
-            super::reader::shorten(&written)
+            super::reader::shorten(&tag_text)
         );
         if self.dialect.is_python() {
             self.error(DiagnosticCode::Syntax, place, message, None);
@@ -407,7 +407,7 @@ impl<'t> TreeBuilder<'t> {
         let YamlValue::Map(own) = value else {
             return Ok(());
         };
-        let mut taken = Vec::new();
+        let mut merged_entries = Vec::new();
         for node in merged {
             let maps = match node.value {
                 YamlValue::List(items) => items.into_iter().rev().collect(),
@@ -419,16 +419,16 @@ impl<'t> TreeBuilder<'t> {
                     self.error(DiagnosticCode::Syntax, map.place, message, None);
                     return Err(ParseStop);
                 };
-                taken.extend(entries);
+                merged_entries.extend(entries);
             }
         }
-        let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+        let mut index_by_key: BTreeMap<String, usize> = BTreeMap::new();
         let mut all: Vec<(YamlKey, YamlNode)> = Vec::new();
-        for (key, node) in taken.into_iter().chain(std::mem::take(own)) {
-            match seen.get(&key.text) {
+        for (key, node) in merged_entries.into_iter().chain(std::mem::take(own)) {
+            match index_by_key.get(&key.text) {
                 Some(at) => all[*at] = (key, node),
                 None => {
-                    seen.insert(key.text.clone(), all.len());
+                    index_by_key.insert(key.text.clone(), all.len());
                     all.push((key, node));
                 }
             }

@@ -193,13 +193,16 @@ impl InstanceView {
 impl ObservedFleet {
     /// Whether both are equal apart from the instances' figures, which the planner does not read.
     pub fn differs_only_in_figures(&self, other: &ObservedFleet) -> bool {
-        let without_figures = |seen: &ObservedFleet| {
-            let mut seen = seen.clone();
-            let reports = seen.instances.iter_mut().flat_map(|view| &mut view.guest);
+        let without_figures = |observation: &ObservedFleet| {
+            let mut observation = observation.clone();
+            let reports = observation
+                .instances
+                .iter_mut()
+                .flat_map(|view| &mut view.guest);
             reports.for_each(|report| (report.figures, report.cpu_millicores) = (None, None));
             // The autoscaler reads these on a timer of its own.
-            (seen.load, seen.releases) = Default::default();
-            seen
+            (observation.load, observation.releases) = Default::default();
+            observation
         };
         let has_reports = self.instances.iter().any(|view| view.guest.is_some());
         has_reports && without_figures(self) == without_figures(other)

@@ -55,17 +55,17 @@ impl FigureHistory {
     pub fn record(
         &mut self,
         now: Duration,
-        seen: &ObservedFleet,
+        observation: &ObservedFleet,
         scale: Option<&ScalePolicy>,
     ) -> FigureIncreases {
         let watched = now.saturating_sub(*self.began.get_or_insert(now));
-        let mut known = std::mem::take(&mut self.instances);
+        let mut previous_instances = std::mem::take(&mut self.instances);
         let mut increases = FigureIncreases::new();
         for (sums, _) in self.releases.values_mut() {
             (sums.instances, sums.memory_bytes) = (0, 0);
         }
-        for view in &seen.instances {
-            let before = known.remove(&view.name);
+        for view in &observation.instances {
+            let before = previous_instances.remove(&view.name);
             let Some((release, figures)) = current_figures(view) else {
                 // The counters go on when the daemon is reached again.
                 self.instances
@@ -136,12 +136,12 @@ impl FigureHistory {
 
     /// The sums of the releases that run or recently ran.
     pub fn releases(&self) -> Vec<ReleaseFigures> {
-        let named =
+        let with_release =
             |(release, (sums, _)): (&ReleaseRef, &(ReleaseFigures, Duration))| ReleaseFigures {
                 release: release.to_string(),
                 ..sums.clone()
             };
-        self.releases.iter().map(named).collect()
+        self.releases.iter().map(with_release).collect()
     }
 
     /// Whether an instance's services are known to have started within the warm-up.

@@ -45,12 +45,12 @@ pub(crate) fn spares<'f>(
     strategy: &RolloutStrategy,
     total: NonZeroU32,
 ) -> impl Iterator<Item = (&'f ScaleSet, InstanceName)> {
-    let wanted = usize::try_from(spares_max(strategy, total)).unwrap_or(usize::MAX);
+    let spare_count = usize::try_from(spares_max(strategy, total)).unwrap_or(usize::MAX);
     let scales = fleet.scale.is_some();
     let first = move |set: &ScaleSet| if scales { set.bounds().most } else { set.count };
     let is_twin = strategy.blue_green;
     let width = move |set: &ScaleSet| if is_twin { set.count } else { first(set) };
-    let rounds = match wanted {
+    let rounds = match spare_count {
         0 => 0,
         _ => fleet.sets.iter().map(width).max().unwrap_or(0),
     };
@@ -58,12 +58,16 @@ pub(crate) fn spares<'f>(
         let sets = fleet.sets.iter().filter(move |set| round < width(set));
         sets.filter_map(move |set| Some((set, name(set, first(set) + round)?)))
     };
-    (0..rounds).flat_map(beside).take(wanted)
+    (0..rounds).flat_map(beside).take(spare_count)
 }
 
 /// Instances that are missing or do not serve.
-pub fn unavailable(fleet: &FleetSpec, seen: &ObservedFleet) -> Vec<InstanceName> {
+pub fn unavailable(fleet: &FleetSpec, observation: &ObservedFleet) -> Vec<InstanceName> {
     instance_names(fleet)
-        .filter(|name| !seen.instance(name).is_some_and(InstanceView::available))
+        .filter(|name| {
+            !observation
+                .instance(name)
+                .is_some_and(InstanceView::available)
+        })
         .collect()
 }

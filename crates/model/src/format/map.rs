@@ -159,8 +159,8 @@ impl MapInfo {
 
     fn hint(&self, key: &str) -> Option<&'static str> {
         let applies = |keys: &str| keys == "*" || keys.split(' ').any(|listed| listed == key);
-        let found = self.hints.iter().find(|(keys, _)| applies(keys));
-        found.map(|(_, hint)| *hint)
+        let hint_entry = self.hints.iter().find(|(keys, _)| applies(keys));
+        hint_entry.map(|(_, hint)| *hint)
     }
 }
 

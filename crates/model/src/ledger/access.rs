@@ -171,8 +171,8 @@ pub(super) fn create(
         ));
     }
     let name = &token.principal.name;
-    let named = |other: &AccessToken| other.principal.name == *name;
-    let same = ledger.tokens.iter().find(|(_, other)| named(other));
+    let has_same_name = |other: &AccessToken| other.principal.name == *name;
+    let same = ledger.tokens.iter().find(|(_, other)| has_same_name(other));
     let same = same.map(|(hash, other)| (hash.clone(), other.is_expired(cx.now)));
     if let Some((_, false)) = same {
         return Err(CommandRejection::WrongState(format!(
@@ -238,9 +238,9 @@ impl Ledger {
         let name = who.token.as_ref().unwrap_or(&who.name);
         let mut tokens = self.tokens.iter().map(|(_, token)| token);
         let own = tokens.find(|token| token.principal.name == *name);
-        let mut seen = BTreeSet::new();
+        let mut visited = BTreeSet::new();
         let creators = own.into_iter().flat_map(AccessToken::creators);
-        let creators = creators.filter(|name| seen.insert(*name));
+        let creators = creators.filter(|name| visited.insert(*name));
         creators.take(EARLIER_CREATORS_MAX).cloned().collect()
     }
 
@@ -259,12 +259,12 @@ pub(super) fn revoke(
     name: &str,
     force: bool,
 ) -> Result<CommandReply, CommandRejection> {
-    let found = ledger
+    let token_entry = ledger
         .tokens
         .iter()
         .find(|(_, token)| token.principal.name == name)
         .map(|(hash, token)| (hash.clone(), token.principal.team.clone()));
-    let Some((hash, team)) = found else {
+    let Some((hash, team)) = token_entry else {
         ledger.check_access(who, AccessVerb::Manage, None)?;
         return Err(CommandRejection::NotFound {
             kind: "token".into(),

@@ -39,8 +39,8 @@ pub(super) fn bind_steps(ledger: &mut Ledger, id: TaskId) {
         return;
     };
     let current = |image| {
-        let named = ledger.named_images(run, [image]).pop()?;
-        ledger.key_of_input(&run.team, named.version)
+        let named_image = ledger.named_images(run, [image]).pop()?;
+        ledger.key_of_input(&run.team, named_image.version)
     };
     let versions = step_images(&pipeline.bake).map(|image| image.and_then(current));
     let versions: Vec<Option<VersionRef>> = versions.collect();
@@ -219,15 +219,15 @@ impl Ledger {
         start: &VersionRef,
         next: impl Fn(&'l ImageVersion) -> Vec<VersionRef>,
     ) -> BTreeSet<VersionRef> {
-        let (mut found, mut open) = (BTreeSet::new(), vec![start.clone()]);
+        let (mut reachable_versions, mut open) = (BTreeSet::new(), vec![start.clone()]);
         while let Some(version) = open.pop() {
             if let Some(record) = self.versions.get(&version)
-                && found.insert(version)
+                && reachable_versions.insert(version)
             {
                 open.extend(next(record));
             }
         }
-        found
+        reachable_versions
     }
 }
 

@@ -233,7 +233,7 @@ impl Ledger {
         run: &Run,
         names: impl IntoIterator<Item = (&'a ImageName, &'a ChannelName)>,
     ) -> Vec<NamedImage> {
-        let named = names.into_iter().filter_map(|(image, channel)| {
+        let images = names.into_iter().filter_map(|(image, channel)| {
             let number = match self.input_version(run, image, channel) {
                 InputVersion::Number(number) => number,
                 InputVersion::Missing(..) if run.image().is_none() => return None,
@@ -251,7 +251,7 @@ impl Ledger {
             let is_named = record.team == run.team || other_owner(&run.team, image).is_some();
             is_named.then(|| record.as_input_of(&run.team, image, channel))
         });
-        named.collect()
+        images.collect()
     }
 
     fn work_of_batch(&self, task: &Task) -> Option<WorkOrder> {

@@ -590,12 +590,12 @@ pub(super) fn record_events(
         return Ok(CommandReply::Unchanged);
     }
     for record in records {
-        let told = AuditRecord {
+        let audit_record = AuditRecord {
             seal: String::new(),
             removed: 0,
             ..record
         };
-        ledger.push_audit(cx, told);
+        ledger.push_audit(cx, audit_record);
     }
     Ok(CommandReply::Done)
 }
@@ -632,7 +632,7 @@ pub(super) fn trim(
     for (record, number) in records.iter().zip(removed + 1..) {
         ledger.prune_record(*record, AUDIT, Seq::from_u64(number));
     }
-    let told = AuditRecord {
+    let audit_record = AuditRecord {
         who: "farm".to_owned(),
         what: "removed".to_owned(),
         object: format!("records up to {last}"),
@@ -640,7 +640,7 @@ pub(super) fn trim(
         removed: last,
         ..AuditRecord::default()
     };
-    ledger.push_audit(cx, told);
+    ledger.push_audit(cx, audit_record);
     Ok(CommandReply::Done)
 }
 

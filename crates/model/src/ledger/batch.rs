@@ -139,9 +139,9 @@ fn check_instances(
     fleet: &FleetRecord,
     begin: &BeginBatch,
 ) -> Result<(), CommandRejection> {
-    let mut known: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
+    let mut known_instances: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
     if begin.rollout.is_some() {
-        known.extend(spare_names(&fleet.spec, &fleet.strategy));
+        known_instances.extend(spare_names(&fleet.spec, &fleet.strategy));
     }
     let is_teardown = fleet.deleting && begin.action == BatchAction::Remove;
     if begin.instances.is_empty() && !is_teardown {
@@ -152,13 +152,13 @@ fn check_instances(
     let busy = in_flight(ledger, fleet);
     for instance in &begin.instances {
         if begin.action == BatchAction::Remove {
-            if known.contains(instance) {
+            if known_instances.contains(instance) {
                 return Err(CommandRejection::Forbidden(format!(
                     "instance `{instance}` belongs to fleet `{}`",
                     begin.fleet
                 )));
             }
-        } else if !known.contains(instance) {
+        } else if !known_instances.contains(instance) {
             return Err(CommandRejection::NotFound {
                 kind: "instance".into(),
                 name: instance.to_string(),
@@ -216,12 +216,12 @@ fn check_budget(
     let mut out: BTreeSet<InstanceName> = begin.unavailable.iter().cloned().collect();
     let own = || begin.instances.iter().filter(|name| !extra.contains(*name));
     // Instances that are already out of service do not use the budget. They are replaced first.
-    let taken = own().filter(|instance| !out.contains(*instance)).count();
+    let newly_out_count = own().filter(|instance| !out.contains(*instance)).count();
     out.extend(in_flight(ledger, fleet));
     out.extend(own().cloned());
     out.retain(|name| !extra.contains(name));
     let count = u32::try_from(out.len()).unwrap_or(u32::MAX);
-    if taken > 0 && count > limit {
+    if newly_out_count > 0 && count > limit {
         return Err(CommandRejection::Forbidden(format!(
             "{count} instances of fleet `{}` would be out of service, at most {limit} may be",
             begin.fleet
@@ -251,8 +251,8 @@ pub(super) fn check_terms(
     if let Some(frozen) = ledger.frozen(&fleet.spec.name).filter(|_| !rollout.urgent) {
         return Err(CommandRejection::Forbidden(format!("frozen {frozen}")));
     }
-    if let Some(held) = rollout.paused_by() {
-        return Err(CommandRejection::Forbidden(format!("paused {held}")));
+    if let Some(pause) = rollout.paused_by() {
+        return Err(CommandRejection::Forbidden(format!("paused {pause}")));
     }
     if rollout.awaits_approval() {
         return Err(CommandRejection::Forbidden(format!(

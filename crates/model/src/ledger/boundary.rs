@@ -29,12 +29,12 @@ impl Ledger {
     pub fn boundary_violation(
         &self,
         who: &Principal,
-        wanted: &Resource,
+        desired_resource: &Resource,
     ) -> Option<CommandRejection> {
-        if let Some(refusal) = self.moved_away(wanted) {
+        if let Some(refusal) = self.moved_away(desired_resource) {
             return Some(refusal);
         }
-        match wanted {
+        match desired_resource {
             Resource::Team(team) => self.check_not_renamed(team.name.as_str()).err(),
             Resource::Repository(repository) => self.foreign_repository(repository),
             Resource::Fleet(fleet) => self.foreign_fleet(who, fleet),
@@ -74,24 +74,24 @@ impl Ledger {
         }
     }
 
-    fn foreign_repository(&self, wanted: &RepositorySpec) -> Option<CommandRejection> {
-        let stored = self.repositories.get(&wanted.name);
-        let changes = stored.is_none_or(|stored| stored.spec != *wanted);
-        let refused = changes && self.is_foreign(&wanted.team, &wanted.url);
-        refused.then(|| foreign_repository_error(&wanted.url))
+    fn foreign_repository(&self, desired_spec: &RepositorySpec) -> Option<CommandRejection> {
+        let stored = self.repositories.get(&desired_spec.name);
+        let changes = stored.is_none_or(|stored| stored.spec != *desired_spec);
+        let refused = changes && self.is_foreign(&desired_spec.team, &desired_spec.url);
+        refused.then(|| foreign_repository_error(&desired_spec.url))
     }
 
-    fn foreign_fleet(&self, who: &Principal, wanted: &FleetSpec) -> Option<CommandRejection> {
-        let stored = self.fleets.get(&wanted.name).map(|fleet| &fleet.spec);
+    fn foreign_fleet(&self, who: &Principal, desired_spec: &FleetSpec) -> Option<CommandRejection> {
+        let stored = self.fleets.get(&desired_spec.name).map(|fleet| &fleet.spec);
         if let Some(stored) = stored {
-            let mut wanted = wanted.clone();
-            pool::carry_over(stored, &mut wanted);
-            if *stored == wanted {
+            let mut desired_spec = desired_spec.clone();
+            pool::carry_over(stored, &mut desired_spec);
+            if *stored == desired_spec {
                 return None;
             }
         }
-        let azure = wanted.azure.as_ref();
-        let gets = match wanted.workers {
+        let azure = desired_spec.azure.as_ref();
+        let gets = match desired_spec.workers {
             Some(_) => Some("join the farm as workers"),
             None if azure.is_some_and(|azure| azure.identity.is_some()) => {
                 Some("get a managed identity")
@@ -103,21 +103,21 @@ impl Ledger {
         {
             return Some(CommandRejection::Denied(AccessDenied {
                 principal: who.name.clone(),
-                verb: format!("apply fleet `{}`", wanted.name),
+                verb: format!("apply fleet `{}`", desired_spec.name),
                 place: String::new(),
                 rule: format!(
                     "its machines {gets}, which an administrator of the whole farm decides"
                 ),
             }));
         }
-        let image = &wanted.channel.image;
+        let image = &desired_spec.channel.image;
         let followed = stored.map(|stored| &stored.channel.image);
         let owner = self.images.get(image).map(|record| &record.team);
-        let foreign = owner.is_some_and(|owner| *owner != wanted.team);
+        let foreign = owner.is_some_and(|owner| *owner != desired_spec.team);
         (foreign && followed != Some(image)).then(|| {
             CommandRejection::Forbidden(format!(
                 "image `{image}` is none of team `{}`: a fleet follows images of its own team",
-                wanted.team
+                desired_spec.team
             ))
         })
     }

@@ -38,8 +38,8 @@ impl<'l> CacheView<'l> {
         let sections = self.steps.get(step).into_iter().flat_map(StepSections::all);
         let indexes = sections.map(|section| section.index(key));
         let indexes = indexes.chain(self.has_unsectioned.then_some(*key));
-        let mut found = indexes.filter_map(|index| self.ledger.layers.get(&index));
-        found.find(|layer| layer.key == *key)
+        let mut layers = indexes.filter_map(|index| self.ledger.layers.get(&index));
+        layers.find(|layer| layer.key == *key)
     }
 
     /// Where the lease's layer for a step would be filed.
@@ -198,12 +198,12 @@ pub(super) fn admit(
     view.is_private |= ledger.reservation(layer.worker.as_str()).is_some();
     let step_below = step - usize::from(previous.is_some());
     let fits = |layer| view.has_parent_of(step_below, layer);
-    let wanted = match view.get(step, &layer.key) {
+    let is_admitted = match view.get(step, &layer.key) {
         None if !ledger.has(Feature::LayerParents) => true,
         None => fits(layer),
         Some(known) => ledger.has(Feature::LayerParents) && !fits(known) && fits(layer),
     };
-    wanted.then(|| view.index(step, &layer.key))
+    is_admitted.then(|| view.index(step, &layer.key))
 }
 
 /// Removes layers from the cache. Images built from them stay, and later bakes rebuild them as
@@ -217,11 +217,11 @@ pub(super) fn evict_layers(
             "one command forgets at most {FORGET_MAX} layers"
         )));
     }
-    let known = ledger.layers.len();
+    let layer_count = ledger.layers.len();
     for key in keys {
         ledger.layers.remove(key);
     }
-    Ok(match ledger.layers.len() == known {
+    Ok(match ledger.layers.len() == layer_count {
         true => CommandReply::Unchanged,
         false => CommandReply::Done,
     })

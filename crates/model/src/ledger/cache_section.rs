@@ -124,13 +124,17 @@ pub(super) fn of_steps(ledger: &Ledger, run: &Run) -> Vec<StepSections> {
             let action = &step.action;
             if !action.is_setting() {
                 let runs_commands = matches!(action, StepAction::Run(_) | StepAction::Ansible(_));
-                let seen = match runs_commands && step.policy.is_none() {
+                let step_environment = match runs_commands && step.policy.is_none() {
                     true => &environment,
                     false => &fresh,
                 };
                 let secrets = action.secrets().iter();
                 let limits: Vec<_> = secrets.map(|used| limited.get(&used.name)).collect();
-                let settings = (&seen.env, &seen.workdir, &seen.user);
+                let settings = (
+                    &step_environment.env,
+                    &step_environment.workdir,
+                    &step_environment.user,
+                );
                 // A pull request must not read what a branch made with a secret.
                 let trust = match action.secrets().is_empty() {
                     true => &trust,

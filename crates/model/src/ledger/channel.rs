@@ -110,8 +110,8 @@ fn request_rollouts(
             lines.push(format!("{name} runs {version} already"));
             continue;
         }
-        let wanted = fleet.manual_request(version.clone(), &who.name);
-        let requested = rollout_start::request(ledger, cx, &name, wanted.clone());
+        let rollout_request = fleet.manual_request(version.clone(), &who.name);
+        let requested = rollout_start::request(ledger, cx, &name, rollout_request.clone());
         lines.push(match requested {
             Ok(Some(rollout)) => format!("{name} is rolled out by {rollout}"),
             Ok(None) => {
@@ -122,7 +122,7 @@ fn request_rollouts(
                 }
             }
             Err(rejected) => {
-                policy::audit_refusal(ledger, cx, &wanted, &rejected);
+                policy::audit_refusal(ledger, cx, &rollout_request, &rejected);
                 format!("{name} stays as it is: {rejected}")
             }
         });

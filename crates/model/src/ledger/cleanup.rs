@@ -89,9 +89,9 @@ impl Ledger {
         change: CleanupChange<'_>,
         now: Timestamp,
     ) -> bool {
-        let held = self.leases.iter();
-        let held = held.filter(|(_, lease)| lease.worker.as_str() == worker);
-        let held: Vec<RunLease> = held
+        let worker_leases = self.leases.iter();
+        let worker_leases = worker_leases.filter(|(_, lease)| lease.worker.as_str() == worker);
+        let worker_leases: Vec<RunLease> = worker_leases
             .filter_map(|(token, lease)| match self.tasks.get(&lease.task)?.owner {
                 TaskOwner::Run(run) => Some(RunLease {
                     run,
@@ -101,7 +101,7 @@ impl Ledger {
                 _ => None,
             })
             .collect();
-        if held.iter().any(|lease| lease.allows(change, now)) {
+        if worker_leases.iter().any(|lease| lease.allows(change, now)) {
             return true;
         }
         let Some(before) = change.before else {
@@ -115,7 +115,7 @@ impl Ledger {
         if after.over && self.is_ended_attempt(change.name) {
             allowed.over = true;
         }
-        if is_current(after, now) && before.keep_ms.is_some() && !held.is_empty() {
+        if is_current(after, now) && before.keep_ms.is_some() && !worker_leases.is_empty() {
             allowed.renewed_at = after.renewed_at;
         }
         if is_due {

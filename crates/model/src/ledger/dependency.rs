@@ -124,11 +124,16 @@ impl DependencyIndex {
     /// Updates the index for a changed run.
     pub(super) fn follow(&mut self, id: RunId, run: Option<&Run>) {
         let now = run.map(|run| (run.pipeline.is_some(), run.after));
-        let known = self.known.get(&id);
-        if known.map(|(read, after, _)| (*read, *after)) == now {
+        let tracked_state = self.known.get(&id);
+        if tracked_state.map(|(read, after, _)| (*read, *after)) == now {
             return;
         }
-        for mark in self.known.remove(&id).into_iter().flat_map(|known| known.2) {
+        for mark in self
+            .known
+            .remove(&id)
+            .into_iter()
+            .flat_map(|tracked_state| tracked_state.2)
+        {
             let runs = self.runs.get_mut(&mark).expect("a run is under its marks");
             runs.remove(&id);
             if runs.is_empty() {
@@ -140,8 +145,8 @@ impl DependencyIndex {
             for mark in &marks {
                 self.runs.entry(mark.clone()).or_default().insert(id);
             }
-            let known = (run.pipeline.is_some(), run.after, marks);
-            self.known.insert(id, known);
+            let tracked_state = (run.pipeline.is_some(), run.after, marks);
+            self.known.insert(id, tracked_state);
         }
     }
 
@@ -152,8 +157,8 @@ impl DependencyIndex {
     /// All runs that wait for another run.
     fn held(&self) -> impl Iterator<Item = RunId> {
         let marks = self.runs.iter();
-        let held = marks.filter(|(mark, _)| matches!(mark, DependencyKey::After(_)));
-        held.flat_map(|(_, runs)| runs).copied()
+        let after_marks = marks.filter(|(mark, _)| matches!(mark, DependencyKey::After(_)));
+        after_marks.flat_map(|(_, runs)| runs).copied()
     }
 }
 
@@ -175,8 +180,8 @@ impl ProducerView<'_> {
             Some(theirs) => theirs == input && output(run).is_some_and(|own| own.0 != theirs.0),
             None if self.same_file => false,
             None => {
-                let known = ledger.images.get(input.0);
-                match known.and_then(|image| image.repository.as_ref()) {
+                let image_record = ledger.images.get(input.0);
+                match image_record.and_then(|image| image.repository.as_ref()) {
                     Some(maker) => self.repository == Some(maker),
                     None => self.same_source,
                 }
@@ -208,18 +213,18 @@ fn makers<'a>(
     run: &'a Run,
     input: (&'a ImageName, &'a ChannelName),
 ) -> impl Iterator<Item = RunId> {
-    let known = ledger.images.get(input.0);
-    let repository = known.and_then(|known| known.repository.clone());
+    let image_record = ledger.images.get(input.0);
+    let repository = image_record.and_then(|image_record| image_record.repository.clone());
     let marks = [
         Some(DependencyKey::Makes(input.0.clone())),
         Some(DependencyKey::Reads(source(run))),
         repository.map(DependencyKey::ReadsOf),
     ];
-    let mut found: BTreeSet<RunId> = run.after.into_iter().collect();
+    let mut makers: BTreeSet<RunId> = run.after.into_iter().collect();
     for mark in marks.iter().flatten() {
-        found.extend(ledger.known.marks.get(mark));
+        makers.extend(ledger.known.marks.get(mark));
     }
-    found.into_iter().filter(move |other| {
+    makers.into_iter().filter(move |other| {
         let open = ledger.runs.get(other);
         open.is_some_and(|other| made_by(ledger, run, input, other))
             && !waits_for(ledger, *other, run.id)
@@ -397,11 +402,11 @@ pub(super) fn on_run_ended(ledger: &mut Ledger, cx: &ApplyContext, over: &Run) {
         remember(ledger, over, &outcome);
         // A run with several producers waits for only one of them at a time.
         let marks = &ledger.known.marks;
-        let held: BTreeSet<RunId> = match output(over) {
+        let waiting_runs: BTreeSet<RunId> = match output(over) {
             Some((image, _)) => marks.get(&DependencyKey::Needs(image.clone())).collect(),
             None => marks.held().collect(),
         };
-        for id in held {
+        for id in waiting_runs {
             let run = ledger.runs.get(&id).filter(|run| run.after.is_some());
             if let Some(image) = run.and_then(|run| lost_input(ledger, run, over)) {
                 let reason = skip_reason(over.id, image, &outcome);

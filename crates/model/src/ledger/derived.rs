@@ -36,24 +36,24 @@ impl Clone for DerivedIndexes {
 
 impl DerivedIndexes {
     pub(super) fn of(ledger: &Ledger) -> DerivedIndexes {
-        let mut known = DerivedIndexes {
+        let mut indexes = DerivedIndexes {
             whole: true,
             ages: RequestAges::of(&ledger.requests),
             ..DerivedIndexes::default()
         };
         let runs = ledger.runs.keys().copied().collect();
-        known.follow(&ledger.runs, &runs);
-        known
+        indexes.follow(&ledger.runs, &runs);
+        indexes
     }
 
     /// Only what decides whether a command is accepted. The rest determines its effects on other
     /// runs and requests, which a dry run discards, and is slow to build.
     pub(super) fn for_dry_run(ledger: &Ledger) -> DerivedIndexes {
-        let mut known = DerivedIndexes::default();
+        let mut indexes = DerivedIndexes::default();
         for (_, run) in ledger.runs.iter() {
-            *known.teams.entry(run.team.clone()).or_default() += 1;
+            *indexes.teams.entry(run.team.clone()).or_default() += 1;
         }
-        known
+        indexes
     }
 
     pub(super) fn is_built(&self) -> bool {

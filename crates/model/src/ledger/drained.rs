@@ -18,8 +18,8 @@ pub(super) fn drain(
     reason: Option<String>,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.check_access(who, AccessVerb::Manage, None)?;
-    let known = ledger.drained.contains(&worker);
-    if known == reason.is_some() {
+    let is_drained = ledger.drained.contains(&worker);
+    if is_drained == reason.is_some() {
         return Ok(CommandReply::Unchanged);
     }
     let Some(reason) = reason else {

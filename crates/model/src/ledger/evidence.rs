@@ -14,8 +14,8 @@ impl Ledger {
             (Some(id), _) => {
                 let batches = self.rollouts.get(&id)?.batches.iter();
                 let failed = batches.filter(|one| matches!(one.phase, BatchPhase::Failed { .. }));
-                let named = failed.flat_map(|batch| &batch.instances);
-                let own = named.filter(|name| order.instances.contains(name));
+                let instance_names = failed.flat_map(|batch| &batch.instances);
+                let own = instance_names.filter(|name| order.instances.contains(name));
                 (id, own.cloned().collect())
             }
             // Surge instances are deleted only after their rollout has ended.
@@ -26,11 +26,11 @@ impl Ledger {
             }
             (None, _) => return None,
         };
-        let found = FailedInstances {
+        let failures = FailedInstances {
             rollout,
             instances,
             good: fleet.good_release(),
         };
-        (!found.instances.is_empty()).then_some(found)
+        (!failures.instances.is_empty()).then_some(failures)
     }
 }

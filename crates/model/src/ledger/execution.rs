@@ -208,7 +208,7 @@ impl FleetCommands {
 
     fn forget_old(&mut self) {
         let mut counts: BTreeMap<Option<String>, usize> = BTreeMap::new();
-        let mut kept = 0;
+        let mut kept_count = 0;
         self.executions.reverse();
         self.executions.retain(|one| {
             if one.stage.is_some() {
@@ -217,8 +217,8 @@ impl FleetCommands {
             let count = counts.entry(one.command.name().map(str::to_owned));
             let count = count.or_default();
             *count += 1;
-            let is_kept = *count <= HISTORY_PER_COMMAND && kept < HISTORY_MAX;
-            kept += usize::from(is_kept);
+            let is_kept = *count <= HISTORY_PER_COMMAND && kept_count < HISTORY_MAX;
+            kept_count += usize::from(is_kept);
             is_kept
         });
         self.executions.reverse();
@@ -235,16 +235,16 @@ impl Ledger {
         if let Some(command) = commands.and_then(|commands| commands.get(name)) {
             return Ok(command);
         }
-        let known = commands.into_iter().flat_map(BTreeMap::keys);
-        let known: Vec<&str> = known.map(String::as_str).collect();
+        let command_names = commands.into_iter().flat_map(BTreeMap::keys);
+        let command_names: Vec<&str> = command_names.map(String::as_str).collect();
         // Stored text: replicas of all versions must produce the same bytes.
-        Err(match known.as_slice() {
+        Err(match command_names.as_slice() {
             [] => format!(
                 "{version} has no command `{name}`: add it to the pipeline's `app.commands`"
             ),
-            known => format!(
+            command_names => format!(
                 "{version} has no command `{name}`: add it to the pipeline's `app.commands`, which has {}",
-                known.join(", ")
+                command_names.join(", ")
             ),
         })
     }
@@ -283,9 +283,9 @@ impl Ledger {
     pub fn obsolete_command_logs(&self, mut folders: Vec<String>) -> Vec<String> {
         let fleets = self.fleets.iter();
         let executions = fleets.flat_map(|(_, fleet)| &fleet.commands.executions);
-        let known: BTreeSet<ExecutionId> = executions.map(|one| one.id).collect();
+        let execution_ids: BTreeSet<ExecutionId> = executions.map(|one| one.id).collect();
         // A later execution may have begun since this copy of the ledger was made.
-        let is_obsolete = |id: ExecutionId| id.0 <= self.seq() && !known.contains(&id);
+        let is_obsolete = |id: ExecutionId| id.0 <= self.seq() && !execution_ids.contains(&id);
         folders.retain(|folder| folder.parse().is_ok_and(is_obsolete));
         folders
     }
@@ -416,8 +416,8 @@ fn check_manual(
                     other.id
                 ));
             }
-            let found = ledger.command_of(version, command);
-            found.map_err(CommandRejection::Forbidden)?.timeout
+            let command_spec = ledger.command_of(version, command);
+            command_spec.map_err(CommandRejection::Forbidden)?.timeout
         }
         InstanceCommand::Argv(argv) => {
             check_argv(argv)?;

@@ -73,11 +73,15 @@ impl Ledger {
         let teams: BTreeSet<&TeamName> = limited.iter().map(|image| &image.team).collect();
         let mut expired = Vec::new();
         for team in teams {
-            let kept = self.kept_versions(team, running, None);
+            let kept_versions = self.kept_versions(team, running, None);
             let images = limited.iter().filter(|image| image.team == *team);
             let versions = images.flat_map(|image| self.versions_of(image));
             let versions = versions.map(|record| &record.version);
-            expired.extend(versions.filter(|one| !kept.contains_key(*one)).cloned());
+            expired.extend(
+                versions
+                    .filter(|one| !kept_versions.contains_key(*one))
+                    .cloned(),
+            );
         }
         expired.sort();
         expired
@@ -182,12 +186,12 @@ pub(super) fn expire(
     let Some((team, rule)) = rule else {
         return Ok(CommandReply::Unchanged);
     };
-    let kept = ledger.kept_versions(&team, &RunningVersions::default(), None);
+    let kept_versions = ledger.kept_versions(&team, &RunningVersions::default(), None);
     let mut reply = CommandReply::Unchanged;
     for &number in numbers {
         let image = image.clone();
         let version = VersionRef { image, number };
-        if kept.contains_key(&version) || !ledger.versions.contains(&version) {
+        if kept_versions.contains_key(&version) || !ledger.versions.contains(&version) {
             continue;
         }
         unpublish::begin(ledger, cx, &version);

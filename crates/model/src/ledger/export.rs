@@ -125,10 +125,10 @@ pub(super) fn change(
         ExportChange::Forget => ledger.check_access(who, AccessVerb::Manage, None)?,
         _ => ledger.require_leader(who)?,
     }
-    let known = ledger.export(target);
-    let state = match (change, known) {
+    let export_record = ledger.export(target);
+    let state = match (change, export_record) {
         (ExportChange::Forget, _) => None,
-        (ExportChange::Start { .. }, Some(_)) => known,
+        (ExportChange::Start { .. }, Some(_)) => export_record,
         (ExportChange::Start { history, changes }, None) => Some(ExportState {
             started: cx.seq,
             started_at: cx.now,
@@ -143,8 +143,10 @@ pub(super) fn change(
             },
             pruned: 0,
         }),
-        (ExportChange::Advance { started, progress }, Some(known)) if known.started == started => {
-            let old = known.progress;
+        (ExportChange::Advance { started, progress }, Some(export_record))
+            if export_record.started == started =>
+        {
+            let old = export_record.progress;
             let progress = ExportProgress {
                 history: old.history.max(progress.history),
                 changes: old.changes.max(progress.changes),
@@ -152,14 +154,17 @@ pub(super) fn change(
                 unreadable: old.unreadable.max(progress.unreadable),
                 gaps: old.gaps.max(progress.gaps),
             };
-            Some(ExportState { progress, ..known })
+            Some(ExportState {
+                progress,
+                ..export_record
+            })
         }
         (ExportChange::Advance { .. }, _) => {
             let why = format!("the export to {target} was forgotten");
             return Err(CommandRejection::WrongState(why));
         }
     };
-    if state == known {
+    if state == export_record {
         return Ok(CommandReply::Unchanged);
     }
     let exports = &mut ledger.farm_mut().exports;

@@ -51,8 +51,8 @@ impl FleetRecord {
 
     /// The fleet's secret of this name.
     pub fn secret(&self, name: &SecretName) -> Option<&FleetSecret> {
-        let found = self.releases.secrets.get(name);
-        found.filter(|secret| !secret.is_deleted)
+        let secret_record = self.releases.secrets.get(name);
+        secret_record.filter(|secret| !secret.is_deleted)
     }
 
     /// Identifies a version of one of the fleet's secrets.
@@ -204,21 +204,21 @@ pub(super) fn delete(
 
 /// Deletes the values that are neither the newest nor in use.
 pub(super) fn collect_unused(ledger: &mut Ledger, name: &FleetName) {
-    let mut kept: BTreeSet<SecretVersionId> = BTreeSet::new();
+    let mut used_versions: BTreeSet<SecretVersionId> = BTreeSet::new();
     let mut forgotten: Vec<SecretName> = Vec::new();
     if let Some(fleet) = ledger.fleets.get(name) {
-        kept.extend(ledger.secrets_in_use(fleet).into_iter().map(|(id, _)| id));
+        used_versions.extend(ledger.secrets_in_use(fleet).into_iter().map(|(id, _)| id));
         for (secret, entry) in &fleet.releases.secrets {
             let mut revisions = ledger.revisions_of(name);
             if !entry.is_deleted {
-                kept.insert(fleet.secret_id(secret, entry.record.version));
+                used_versions.insert(fleet.secret_id(secret, entry.record.version));
             } else if !revisions.any(|(_, record)| record.secrets.contains_key(secret)) {
                 forgotten.push(secret.clone());
             }
         }
     }
     let stored = ledger.secret_values.keys();
-    let unused = stored.filter(|id| id.scope.fleet() == Some(name) && !kept.contains(*id));
+    let unused = stored.filter(|id| id.scope.fleet() == Some(name) && !used_versions.contains(*id));
     for id in unused.cloned().collect::<Vec<SecretVersionId>>() {
         ledger.secret_values.remove(&id);
     }

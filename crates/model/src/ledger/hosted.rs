@@ -136,8 +136,8 @@ impl Ledger {
     /// The keys of all hosted repositories with their owners, also if no Repository names them now.
     pub fn hosted_owners(&self) -> BTreeMap<String, TeamName> {
         let specs = self.repositories.iter().map(|(_, record)| &record.spec);
-        let named = specs.filter_map(|spec| spec.hosted());
-        let keys = named.chain(self.hosted.keys().map(String::as_str));
+        let hosted_keys = specs.filter_map(|spec| spec.hosted());
+        let keys = hosted_keys.chain(self.hosted.keys().map(String::as_str));
         keys.filter_map(|key| Some((key.to_owned(), self.owner_of_hosted(key)?.clone())))
             .collect()
     }
@@ -159,8 +159,8 @@ impl Ledger {
     /// When the oldest open write began.
     pub fn oldest_hosted_write(&self) -> Option<Timestamp> {
         let records = self.hosted_records.iter();
-        let begun = records.flat_map(|(_, record)| record.writes.values());
-        begun.min().copied()
+        let open_writes = records.flat_map(|(_, record)| record.writes.values());
+        open_writes.min().copied()
     }
 
     /// Checks a push before its pack is stored. [`HostedAction::Push`] checks it again.
@@ -336,8 +336,8 @@ fn begin(
 /// The record without this write, which must be open.
 fn end(record: Option<&HostedRecord>, write: u64) -> Result<HostedRecord, CommandRejection> {
     let open = record.filter(|record| record.writes.contains_key(&write));
-    let ended = || wrong_state("the repository was released, or the transfer took too long");
-    let mut record = open.ok_or_else(ended)?.clone();
+    let ended_error = || wrong_state("the repository was released, or the transfer took too long");
+    let mut record = open.ok_or_else(ended_error)?.clone();
     record.writes.remove(&write);
     Ok(record)
 }

@@ -279,14 +279,18 @@ pub(super) fn publish(
 /// An image's home once this run has published it. An image from before cluster version 4 starts
 /// with the Repository that published it last.
 fn home_after(ledger: &Ledger, image: &ImageRecord, run: &Run) -> Option<RepositoryName> {
-    let known = image.home.as_ref().or(image.repository.as_ref());
+    let current_home = image.home.as_ref().or(image.repository.as_ref());
     let exists = |name: &&RepositoryName| {
         let record = ledger.repositories.get(*name);
         record.is_some_and(|record| record.spec.team == image.team)
     };
     let is_commit = run.origin.watched_ref().is_some();
     let own = run.repository.as_ref().filter(|_| is_commit);
-    known.filter(exists).or(own).or(known).cloned()
+    current_home
+        .filter(exists)
+        .or(own)
+        .or(current_home)
+        .cloned()
 }
 
 fn source_of(ledger: &Ledger, image: &ImageRecord, run: &Run) -> VersionSource {

@@ -18,10 +18,10 @@ pub(super) fn record(
     pins: ImagePins,
 ) -> Result<CommandReply, CommandRejection> {
     let task = ledger.tasks.get(&id).expect("a live lease has a task");
-    let named = named_images(ledger, task);
+    let images = named_images(ledger, task);
     for (reference, digest) in &pins {
         let is_free = task.pins.get(reference).is_none_or(|first| first == digest);
-        if !(named.contains(reference) && is_image_digest(digest) && is_free) {
+        if !(images.contains(reference) && is_image_digest(digest) && is_free) {
             return Err(CommandRejection::WrongState(format!(
                 "task {id} does not use the reported registry image"
             )));

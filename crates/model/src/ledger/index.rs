@@ -299,10 +299,10 @@ impl TaskIndex {
         let tasks = ledger.tasks.iter().map(|(_, task)| {
             let attempt = task.attempts.last();
             let granted = attempt.map_or(task.created_at, |attempt| attempt.granted_at);
-            let ended = attempt
+            let ended_at = attempt
                 .and_then(|attempt| attempt.ended.as_ref())
                 .map_or(granted, |(at, _)| *at);
-            task.created_at.max(granted).max(ended)
+            task.created_at.max(granted).max(ended_at)
         });
         tasks.max().unwrap_or_default()
     }
@@ -389,16 +389,19 @@ impl TaskIndex {
             class: ledger.task_class(task),
             team: task.team.clone(),
         };
-        let known = self.ready[band as usize].get_key_value(&lane);
-        let lane = known.map_or_else(|| Arc::new(lane.clone()), |(known, _)| Arc::clone(known));
-        let held = match task.owner {
+        let lane_entry = self.ready[band as usize].get_key_value(&lane);
+        let lane = lane_entry.map_or_else(
+            || Arc::new(lane.clone()),
+            |(lane_entry, _)| Arc::clone(lane_entry),
+        );
+        let is_held = match task.owner {
             TaskOwner::Run(run) => {
                 let waits = ledger.runs.get(&run).is_some_and(|run| run.after.is_some());
                 waits || !self.groups.admitted(run)
             }
             _ => false,
         };
-        let at = if held {
+        let at = if is_held {
             QueuePosition::Held
         } else if not_before > self.watermark {
             self.later.insert((not_before, task.id));

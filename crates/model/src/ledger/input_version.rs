@@ -112,26 +112,26 @@ pub(super) fn record_push(
 }
 
 /// Records the result of a push whose run has ended.
-pub(super) fn record_result(ledger: &mut Ledger, ended: &Run) {
-    let Some(name) = &ended.repository else {
+pub(super) fn record_result(ledger: &mut Ledger, ended_run: &Run) {
+    let Some(name) = &ended_run.repository else {
         return;
     };
     let position = |record: &RepositoryRecord| {
         let mut pushes = record.pushes.iter();
-        pushes.position(|push| push.run == ended.id)
+        pushes.position(|push| push.run == ended_run.id)
     };
     let Some(position) = ledger.repositories.get(name).and_then(position) else {
         return;
     };
     let record = ledger.repositories.get_mut(name).expect("found above");
     let push = &mut record.pushes[position];
-    let is_skipped = ended.ending == Some(EndStatus::Skipped);
-    push.result = match (ended.complete_version(), &ended.pipeline) {
+    let is_skipped = ended_run.ending == Some(EndStatus::Skipped);
+    push.result = match (ended_run.complete_version(), &ended_run.pipeline) {
         (Some(_), _) => PushResult::Published,
         (None, None) if is_skipped => PushResult::Unwanted,
         (None, _) => PushResult::Failed,
     };
-    if let Some(pipeline) = &ended.pipeline {
+    if let Some(pipeline) = &ended_run.pipeline {
         let publish = &pipeline.publish;
         push.output = Some((publish.image.clone(), publish.channel.clone()));
         let inputs = pipeline.bake.images().into_iter().filter(|_| is_skipped);
@@ -213,8 +213,8 @@ impl Ledger {
         let Some(needed) = needed.filter(|push| push.result != PushResult::Unwanted) else {
             // The producer's files last changed before the first recorded push.
             let until = equivalent.first().map_or(run.id, |push| push.run);
-            let wanted = |later: &RecordedPush| later.branch == *branch && later.run > until;
-            let mut later = producer.pushes.iter().filter(|push| wanted(push));
+            let is_later_push = |later: &RecordedPush| later.branch == *branch && later.run > until;
+            let mut later = producer.pushes.iter().filter(|push| is_later_push(push));
             let is_newer = later.any(|push| current.commit.as_ref() == Some(&push.commit));
             let earlier = match is_newer {
                 true => versions.find(|version| version.run < until)?,

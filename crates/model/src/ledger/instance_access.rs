@@ -62,13 +62,15 @@ impl Ledger {
     pub fn daemon_versions(
         &self,
         fleet: &FleetRecord,
-        seen: Option<&ObservedFleet>,
+        observation: Option<&ObservedFleet>,
     ) -> Vec<VersionRef> {
         let rollout = fleet.active.and_then(|id| self.rollouts.get(&id));
         let mut versions: BTreeSet<&VersionRef> = fleet.good.iter().collect();
         versions.extend(rollout.map(|rollout| &rollout.to));
         versions.extend(rollout.and_then(|rollout| rollout.from.as_ref()));
-        let instances = seen.into_iter().flat_map(|seen| &seen.instances);
+        let instances = observation
+            .into_iter()
+            .flat_map(|observation| &observation.instances);
         versions.extend(instances.filter_map(|view| view.version.as_ref()));
         let with_daemon = versions.into_iter().filter(|one| self.has_daemon(one));
         with_daemon.cloned().collect()

@@ -92,13 +92,15 @@ pub(super) fn start(
         )));
     }
     let release = fleet.good_release().expect("its lack is an obstacle");
-    let found = ledger.command_of(&release.version, command);
-    let timeout = found
+    let command_spec = ledger.command_of(&release.version, command);
+    let timeout = command_spec
         .as_ref()
         .map_or(APP_COMMAND_TIMEOUT, |one| one.timeout);
-    let problem = found.err().or_else(|| revoked(ledger, &release.version));
-    let named = InstanceCommand::Named(command.to_owned());
-    let requested = execution::request(cx, named, ExecutionCause::Job, release, timeout);
+    let problem = command_spec
+        .err()
+        .or_else(|| revoked(ledger, &release.version));
+    let named_command = InstanceCommand::Named(command.to_owned());
+    let requested = execution::request(cx, named_command, ExecutionCause::Job, release, timeout);
     let fleet = ledger.fleets.get_mut(name).expect("found above");
     let state = fleet.commands.jobs.get_mut(command).expect("found above");
     state.since = now;

@@ -135,12 +135,12 @@ pub(super) fn revoke(
     id: &str,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.check_access(who, AccessVerb::Manage, None)?;
-    let found = ledger
+    let token_entry = ledger
         .joins
         .iter()
         .find(|(hash, _)| JoinToken::id(hash) == id)
         .map(|(hash, token)| (hash.clone(), token.used.is_some()));
-    match found {
+    match token_entry {
         None => Err(CommandRejection::NotFound {
             kind: "join token".into(),
             name: id.into(),

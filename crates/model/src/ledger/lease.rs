@@ -123,10 +123,10 @@ fn check_quota(ledger: &Ledger, task: &Task) -> Result<(), CommandRejection> {
     let Some(quota) = quota.filter(|_| PriorityBand::of(task).counts_against_quota()) else {
         return Ok(());
     };
-    let held = ledger.index.usage(&task.team).counted();
-    if held >= quota.limit() {
+    let held_slots = ledger.index.usage(&task.team).counted();
+    if held_slots >= quota.limit() {
         return Err(CommandRejection::Exhausted(format!(
-            "team `{}` holds {held} slots; its quota is {} and {} borrowed",
+            "team `{}` holds {held_slots} slots; its quota is {} and {} borrowed",
             task.team, quota.slots, quota.borrow
         )));
     }

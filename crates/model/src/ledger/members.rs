@@ -130,26 +130,26 @@ impl Ledger {
     pub fn check_team_change(
         &self,
         who: &Principal,
-        wanted: &TeamSpec,
+        desired_spec: &TeamSpec,
     ) -> Result<(), CommandRejection> {
         let Err(denied) = self.check_access(who, AccessVerb::Manage, None) else {
             return Ok(());
         };
-        if let Some(current) = self.renamed_to(wanted.name.as_str())
+        if let Some(current) = self.renamed_to(desired_spec.name.as_str())
             && self
                 .check_access(who, AccessVerb::View, Some(current))
                 .is_ok()
         {
-            self.check_not_renamed(wanted.name.as_str())?;
+            self.check_not_renamed(desired_spec.name.as_str())?;
         }
         // Others get one answer, whether or not the team exists and whatever it declares.
-        let own = self.check_access(who, AccessVerb::Manage, Some(&wanted.name));
-        let record = self.teams.get(&wanted.name);
+        let own = self.check_access(who, AccessVerb::Manage, Some(&desired_spec.name));
+        let record = self.teams.get(&desired_spec.name);
         let Some(record) = record.filter(|_| own.is_ok() && self.has(Feature::TeamMembers)) else {
             return Err(denied);
         };
-        let (before, team) = (&record.spec, &wanted.name);
-        if delegated_part(before, wanted) != *wanted {
+        let (before, team) = (&record.spec, &desired_spec.name);
+        if delegated_part(before, desired_spec) != *desired_spec {
             return Err(CommandRejection::Denied(AccessDenied {
                 principal: who.name.clone(),
                 verb: format!("change team `{team}` like this"),
@@ -159,7 +159,7 @@ impl Ledger {
                 ),
             }));
         }
-        if has_administrator(before) && !has_administrator(wanted) {
+        if has_administrator(before) && !has_administrator(desired_spec) {
             return Err(CommandRejection::Forbidden(format!(
                 "team `{team}` would have no administrator: give another member the role admin first"
             )));
@@ -179,28 +179,31 @@ impl Ledger {
         };
         let tokens = self.tokens.iter();
         let of_team = tokens.filter(|(_, token)| token.principal.team.as_ref() == Some(team));
-        let mut found: Vec<_> = of_team.filter(|(_, token)| token.involves(user)).collect();
-        found.sort_by(|(_, a), (_, b)| a.principal.name.cmp(&b.principal.name));
-        found
+        let mut member_tokens: Vec<_> = of_team.filter(|(_, token)| token.involves(user)).collect();
+        member_tokens.sort_by(|(_, a), (_, b)| a.principal.name.cmp(&b.principal.name));
+        member_tokens
     }
 
     /// The users whom a declaration removes from its team.
-    pub fn departing_users(&self, wanted: &TeamSpec) -> Vec<String> {
+    pub fn departing_users(&self, desired_spec: &TeamSpec) -> Vec<String> {
         let users = |team: &TeamSpec| -> BTreeSet<String> {
             let users = team.members.iter().filter(|member| member.group.is_none());
             users.map(|member| user_key(&member.user)).collect()
         };
-        let before = self.teams.get(&wanted.name).map(|team| users(&team.spec));
-        let (before, after) = (before.unwrap_or_default(), users(wanted));
+        let before = self
+            .teams
+            .get(&desired_spec.name)
+            .map(|team| users(&team.spec));
+        let (before, after) = (before.unwrap_or_default(), users(desired_spec));
         before.difference(&after).cloned().collect()
     }
 }
 
-/// The stored team with the keys that its own administrators may change taken from `wanted`.
-fn delegated_part(stored: &TeamSpec, wanted: &TeamSpec) -> TeamSpec {
+/// The stored team with the keys that its own administrators may change taken from `desired_spec`.
+fn delegated_part(stored: &TeamSpec, desired_spec: &TeamSpec) -> TeamSpec {
     TeamSpec {
-        members: wanted.members.clone(),
-        notifications: wanted.notifications.clone(),
+        members: desired_spec.members.clone(),
+        notifications: desired_spec.notifications.clone(),
         ..stored.clone()
     }
 }

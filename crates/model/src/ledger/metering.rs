@@ -140,23 +140,26 @@ fn changed_holdings(ledger: &Ledger, recounts_versions: bool) -> Vec<(String, Te
         teams.map(|team| (team, start(team))).collect();
     for (_, fleet) in ledger.fleets.iter() {
         let has_instances = fleet.good.is_some() || fleet.active.is_some();
-        if has_instances && let Some(held) = all.get_mut(&fleet.spec.team) {
-            held.instances = held.instances.saturating_add(fleet.total());
+        if has_instances && let Some(holdings) = all.get_mut(&fleet.spec.team) {
+            holdings.instances = holdings.instances.saturating_add(fleet.total());
         }
     }
     if recounts_versions {
         let has_gallery = ledger.farm().has_gallery;
         for (_, version) in ledger.versions.iter() {
-            if let Some(held) = all.get_mut(&version.team) {
-                held.stored_bytes = held.stored_bytes.saturating_add(version.image.disk_size);
-                held.gallery_versions += u32::from(has_gallery || version.image.azure.is_some());
+            if let Some(holdings) = all.get_mut(&version.team) {
+                holdings.stored_bytes = holdings
+                    .stored_bytes
+                    .saturating_add(version.image.disk_size);
+                holdings.gallery_versions +=
+                    u32::from(has_gallery || version.image.azure.is_some());
             }
         }
     }
     let changed = all
         .into_iter()
-        .filter(|(team, held)| *held != recorded(team));
-    let changed = changed.map(|(team, held)| (team.to_string(), held));
+        .filter(|(team, holdings)| *holdings != recorded(team));
+    let changed = changed.map(|(team, holdings)| (team.to_string(), holdings));
     changed.collect()
 }
 

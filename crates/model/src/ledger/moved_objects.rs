@@ -34,8 +34,8 @@ impl Ledger {
     /// The keys of the moved objects with this bare name.
     pub(super) fn moved_keys(&self, kind: ScopedKind, name: &str) -> Vec<&str> {
         let all = self.moved_objects.keys();
-        let named = all.filter(|(of, key)| *of == kind && scoped::bare(key) == name);
-        named.map(|(_, key)| key.as_str()).collect()
+        let matches = all.filter(|(of, key)| *of == kind && scoped::bare(key) == name);
+        matches.map(|(_, key)| key.as_str()).collect()
     }
 
     /// Whether the object with this key came from another team.
@@ -72,11 +72,11 @@ impl Ledger {
 
     /// Tells a caller where an object is now that `NAME` or `TEAM/NAME` meant in one of its teams.
     pub fn move_notice_for(&self, kind: ScopedKind, who: &Principal, text: &str) -> Option<String> {
-        let (named, name) = scoped::split(text);
+        let (named_team, name) = scoped::split(text);
         let is_meant = |team: &&TeamName| {
-            named
-                .is_none_or(|named| named == team.as_str() || self.renamed_to(named) == Some(*team))
-                && authorize(who, AccessVerb::View, Some(*team)).is_ok()
+            named_team.is_none_or(|named_team| {
+                named_team == team.as_str() || self.renamed_to(named_team) == Some(*team)
+            }) && authorize(who, AccessVerb::View, Some(*team)).is_ok()
         };
         let keys = self.moved_keys(kind, name).into_iter();
         let mut keys = keys.filter(|key| kind != ScopedKind::Fleet || self.fleets.contains(*key));
@@ -87,10 +87,10 @@ impl Ledger {
     }
 
     /// Refuses a resolved resource that names an object which has left its team.
-    pub fn moved_away(&self, wanted: &Resource) -> Option<CommandRejection> {
-        let team = wanted.team();
+    pub fn moved_away(&self, desired_resource: &Resource) -> Option<CommandRejection> {
+        let team = desired_resource.team();
         let notice = |kind: ScopedKind, key: &str| self.move_notice(kind, key, team);
-        let notice = match wanted {
+        let notice = match desired_resource {
             Resource::Team(_) => None,
             Resource::Repository(spec) => notice(ScopedKind::Repository, spec.name.as_str())
                 .or_else(|| notice(ScopedKind::HostedRepository, spec.hosted()?)),
@@ -112,8 +112,8 @@ impl Ledger {
     ) {
         let has_disks = kind == ScopedKind::Fleet && self.has_had_disks(key);
         let key = (kind, key.to_owned());
-        let known = self.moved_objects.get(&key).cloned();
-        let mut moved = known.unwrap_or_else(|| MovedObject {
+        let previous_move = self.moved_objects.get(&key).cloned();
+        let mut moved = previous_move.unwrap_or_else(|| MovedObject {
             left: BTreeSet::new(),
             first_owner: self.cache_owner(from),
             disk_owner: None,

@@ -32,10 +32,10 @@ impl Obstacles {
             _ => "NAME",
         };
         let fix = fix.replace("{}", placeholder);
-        let shown = names.iter().take(NAMES_MAX);
-        let shown: Vec<String> = shown.map(|name| format!("`{name}`")).collect();
+        let first_names = names.iter().take(NAMES_MAX);
+        let first_names: Vec<String> = first_names.map(|name| format!("`{name}`")).collect();
         let more = more_than(NAMES_MAX, names.len(), " ");
-        self.add(format!("{kind} {}{more}: {fix}", shown.join(", ")));
+        self.add(format!("{kind} {}{more}: {fix}", first_names.join(", ")));
     }
 
     /// Refuses with `summary` and the list, unless that is empty.
@@ -50,8 +50,8 @@ impl Obstacles {
     }
 }
 
-fn more_than(shown: usize, count: usize, separator: &str) -> String {
-    match count.saturating_sub(shown) {
+fn more_than(shown_count: usize, count: usize, separator: &str) -> String {
+    match count.saturating_sub(shown_count) {
         0 => String::new(),
         more => format!("{separator}and {more} more"),
     }

@@ -228,13 +228,15 @@ impl Ledger {
                 trace: None,
             }))
         };
-        let known: BTreeMap<&String, &OtherRefState> = self
+        let known_refs: BTreeMap<&String, &OtherRefState> = self
             .other_refs_of(name)
             .filter(|(label, _)| label.starts_with(TAG_PREFIX) == scan.is_of_tags())
             .collect();
-        let seen = scan.watched_by(&record.spec);
-        let room = scan.limit().saturating_sub(known.len());
-        let new = seen.iter().filter(|(label, _)| !known.contains_key(label));
+        let scanned_refs = scan.watched_by(&record.spec);
+        let room = scan.limit().saturating_sub(known_refs.len());
+        let new = scanned_refs
+            .iter()
+            .filter(|(label, _)| !known_refs.contains_key(label));
         let mut new: Vec<(&String, &RefHead)> = new.collect();
         let lists_tags = scan.is_of_tags() && !record.spec.tags.is_empty();
         let is_first = lists_tags && !record.other_refs.has_tags;
@@ -251,8 +253,8 @@ impl Ledger {
             let tags = old.collect();
             return report(RefChange::OldTags { tags, is_last });
         }
-        let moved = seen.iter().filter(|(label, head)| {
-            let state = known.get(label);
+        let moved = scanned_refs.iter().filter(|(label, head)| {
+            let state = known_refs.get(label);
             state.is_some_and(|state| !state.is_at(head))
         });
         let changed: Vec<(&String, &RefHead)> = moved.chain(new).collect();
@@ -261,13 +263,15 @@ impl Ledger {
             return report(RefChange::Moved(RefHead::clone(head)));
         }
         // Removals come last, because they outdate this scan's own new refs.
-        let gone = known.keys().copied();
-        let gone: Vec<&String> = gone.filter(|label| !seen.contains_key(*label)).collect();
-        let fresh = gone.iter().copied().filter(|label| is_fresh(label));
+        let deleted_refs = known_refs.keys().copied();
+        let deleted_refs: Vec<&String> = deleted_refs
+            .filter(|label| !scanned_refs.contains_key(*label))
+            .collect();
+        let fresh = deleted_refs.iter().copied().filter(|label| is_fresh(label));
         let fresh: BTreeSet<String> = fresh.take(REPORTED_MAX).cloned().collect();
         if !fresh.is_empty() {
             report(RefChange::Gone(fresh))
-        } else if changed.is_empty() && gone.is_empty() {
+        } else if changed.is_empty() && deleted_refs.is_empty() {
             ScanStep::Done
         } else {
             ScanStep::Repeat
@@ -286,8 +290,8 @@ impl Ledger {
     /// Whether a scan began after the ledger last heard of a ref.
     fn is_scan_newer(&self, record: &RepositoryRecord, label: &str, since: Seq) -> bool {
         let key = (record.spec.name.clone(), label.to_owned());
-        let known = self.other_refs.get(&key);
-        known.map_or(record.other_refs.removed, |known| known.seq) <= since
+        let ref_state = self.other_refs.get(&key);
+        ref_state.map_or(record.other_refs.removed, |ref_state| ref_state.seq) <= since
     }
 }
 
@@ -373,8 +377,9 @@ fn start(
         RunRef::Branch | RunRef::Commit => return CommandReply::Unchanged,
     };
     let key = (name.clone(), label);
-    let known = ledger.other_refs.get(&key);
-    if known.is_some_and(|known| known.is_at(&head)) || !ledger.is_scan_newer(record, &key.1, since)
+    let ref_state = ledger.other_refs.get(&key);
+    if ref_state.is_some_and(|ref_state| ref_state.is_at(&head))
+        || !ledger.is_scan_newer(record, &key.1, since)
     {
         return CommandReply::Unchanged;
     }

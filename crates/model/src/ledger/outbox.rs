@@ -331,8 +331,9 @@ impl Ledger {
     }
 
     fn drop_removed_destinations(&mut self) {
-        let known = self.destinations.keys();
-        let removed = known.filter(|destination| self.destination_spec(destination).is_none());
+        let destination_keys = self.destinations.keys();
+        let removed =
+            destination_keys.filter(|destination| self.destination_spec(destination).is_none());
         for destination in removed.cloned().collect::<Vec<_>>() {
             self.destinations.remove(&destination);
             let keys = self.outbox.keys();

@@ -52,8 +52,8 @@ impl UserIdentity {
 
     /// The user's role in a team.
     fn role_in(&self, team: &TeamSpec) -> Option<TeamRole> {
-        let meant = team.members.iter().filter(|member| self.is(member));
-        meant.map(|member| member.role).max()
+        let matching_members = team.members.iter().filter(|member| self.is(member));
+        matching_members.map(|member| member.role).max()
     }
 }
 

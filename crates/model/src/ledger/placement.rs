@@ -375,8 +375,8 @@ fn advance(
             audit_end(ledger, cx, "finished");
         }
         MigrationPhase::Done | MigrationPhase::Cancelled | MigrationPhase::Failed => {
-            let ended = "the migration has ended".to_owned();
-            return Err(CommandRejection::WrongState(ended));
+            let message = "the migration has ended".to_owned();
+            return Err(CommandRejection::WrongState(message));
         }
     }
     Ok(CommandReply::Done)

@@ -94,8 +94,8 @@ impl FleetRecord {
     /// that, because an operator can call any rollout a rollback.
     pub(super) fn has_run(&self, version: &VersionRef) -> bool {
         let well = self.well.iter().map(|well| &well.version);
-        let mut known = self.good.iter().chain(&self.previous_good).chain(well);
-        known.any(|known| known == version)
+        let mut run_versions = self.good.iter().chain(&self.previous_good).chain(well);
+        run_versions.any(|run_versions| run_versions == version)
     }
 
     /// A request without a run, which reuses the settings of the fleet's last pipeline.
@@ -262,8 +262,9 @@ impl Ledger {
     /// the name of a deleted fleet.
     pub fn preceding_fleet(&self, spec: &FleetSpec) -> Option<&FleetRecord> {
         let key = self.preceding_key(spec)?;
-        let found = self.fleets.get(key.as_str());
-        found.filter(|found| found.spec.team == spec.team && !found.deleting)
+        let fleet_record = self.fleets.get(key.as_str());
+        fleet_record
+            .filter(|fleet_record| fleet_record.spec.team == spec.team && !fleet_record.deleting)
     }
 
     /// The fleets whose `after` names this one.
@@ -283,10 +284,10 @@ impl Ledger {
 
     /// The fleets that come before this one, the nearest first.
     pub(super) fn fleets_before<'a>(&'a self, spec: &FleetSpec) -> Vec<&'a FleetRecord> {
-        let mut seen: BTreeSet<&FleetName> = BTreeSet::new();
+        let mut visited: BTreeSet<&FleetName> = BTreeSet::new();
         let next = |fleet: &&'a FleetRecord| self.preceding_fleet(&fleet.spec);
         let chain = std::iter::successors(self.preceding_fleet(spec), next);
-        let chain = chain.take_while(|fleet| seen.insert(&fleet.spec.name));
+        let chain = chain.take_while(|fleet| visited.insert(&fleet.spec.name));
         chain.collect()
     }
 

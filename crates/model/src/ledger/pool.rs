@@ -76,9 +76,9 @@ pub(super) fn resize(
     generation: u64,
 ) -> Result<CommandReply, CommandRejection> {
     if let Some(fleet) = ledger.fleets.get(&name)
-        && let Some(found) = fleet.spec.sets.iter().find(|one| one.name == set)
+        && let Some(set_spec) = fleet.spec.sets.iter().find(|one| one.name == set)
     {
-        ledger.check_instance_quota(&fleet.spec.team, count.saturating_sub(found.count))?;
+        ledger.check_instance_quota(&fleet.spec.team, count.saturating_sub(set_spec.count))?;
     }
     let fleet = ledger
         .fleets
@@ -96,21 +96,21 @@ pub(super) fn resize(
         return Err(CommandRejection::WrongState(why));
     }
     let overtime = fleet.overtime(cx.now);
-    let found = fleet.spec.sets.iter_mut().find(|one| one.name == set);
-    let found = found.filter(|one| {
+    let set_spec = fleet.spec.sets.iter_mut().find(|one| one.name == set);
+    let set_spec = set_spec.filter(|one| {
         let within =
             |reach: crate::resource::SizeRange| (reach.least..=reach.most).contains(&count);
         one.reach.is_some_and(within)
     });
-    let found = found.ok_or_else(|| {
+    let set_spec = set_spec.ok_or_else(|| {
         CommandRejection::WrongState(format!(
             "fleet `{name}` has no set `{set}` that may have {count} workers"
         ))
     })?;
-    if found.count == count {
+    if set_spec.count == count {
         return Ok(CommandReply::Unchanged);
     }
-    found.count = count;
+    set_spec.count = count;
     fleet.overtime = overtime;
     // Reject batches that were planned for the old size.
     fleet.generation += 1;

@@ -37,12 +37,12 @@ impl Ledger {
         let scope = Some(&target.team).filter(|_| target.kind != ResourceKind::Team);
         self.check_access(who, AccessVerb::Manage, scope)?;
         let key = target.key.as_str();
-        let found = match target.kind {
+        let stored_resource = match target.kind {
             ResourceKind::Team => self.teams.get(key).map(|it| (&it.spec.name, it.revision)),
             ResourceKind::Fleet => self.fleets.get(key).map(|it| (&it.spec.team, it.revision)),
             ResourceKind::Repository => {
-                let found = self.repositories.get(key);
-                found.map(|it| (&it.spec.team, it.revision))
+                let stored_resource = self.repositories.get(key);
+                stored_resource.map(|it| (&it.spec.team, it.revision))
             }
         };
         // Its new team's files may not declare it yet.
@@ -52,7 +52,7 @@ impl Ledger {
             ResourceKind::Team => false,
         };
         let kind = target.kind.as_str();
-        match found.filter(|(team, _)| **team == target.team) {
+        match stored_resource.filter(|(team, _)| **team == target.team) {
             Some(_) if was_moved => Err(CommandRejection::Forbidden(format!(
                 "{kind} `{key}` came from another team and is never pruned: declare it, or delete it with `oast resource delete`"
             ))),

@@ -93,8 +93,8 @@ impl RefLookup {
     }
 
     /// Whether the branch's recorded state predates the scan.
-    fn is_newer(&self, known: &RefState) -> bool {
-        match (self.since, known.run) {
+    fn is_newer(&self, ref_state: &RefState) -> bool {
+        match (self.since, ref_state.run) {
             (Some(since), Some(run)) => run.0 <= since,
             _ => true,
         }
@@ -182,8 +182,8 @@ impl Ledger {
         declared.is_some_and(|declared| {
             let own = !self.is_foreign(&declared.spec.team, &declared.spec.url);
             let same = own && declared.spec.path == state.submit.path;
-            let seen = |branch: &str| self.refs.contains(&(name.clone(), branch.to_owned()));
-            let there = |branch: &str| declared.spec.watches(branch) && seen(branch);
+            let has_branch = |branch: &str| self.refs.contains(&(name.clone(), branch.to_owned()));
+            let there = |branch: &str| declared.spec.watches(branch) && has_branch(branch);
             same && state.branch().is_none_or(there) && !self.is_of_former_default(name, state)
         })
     }
@@ -195,7 +195,7 @@ pub(super) fn observe(
     cx: &ApplyContext,
     name: &RepositoryName,
     refs: BTreeMap<String, String>,
-    looked: &RefLookup,
+    lookup: &RefLookup,
     trace: Option<TraceSpan>,
 ) -> Result<CommandReply, CommandRejection> {
     let repository = ledger
@@ -212,29 +212,29 @@ pub(super) fn observe(
     }
     let mut changed = false;
     // Most commands report one push, and leave the triggers with their branch.
-    let may_move_triggers = looked.default_branch.is_some() || !looked.gone.is_empty();
+    let may_move_triggers = lookup.default_branch.is_some() || !lookup.gone.is_empty();
     let ownership = may_move_triggers.then(|| TriggerOwnership::of(ledger, name));
     if ledger.has(Feature::RefLookups) {
-        changed = drop_branches(ledger, cx, name, looked);
-        if let Some(error) = &looked.poll_error {
+        changed = drop_branches(ledger, cx, name, lookup);
+        if let Some(error) = &lookup.poll_error {
             let record = ledger.repositories.get_mut(name).expect("found above");
             record.poll_error = Some(error.clone()).filter(|error| !error.is_empty());
             changed = true;
         }
     }
     if ledger.has(Feature::DefaultBranches) {
-        changed |= record_listing(ledger, cx, name, looked);
+        changed |= record_listing(ledger, cx, name, lookup);
     }
     if ownership.is_some_and(|ownership| ownership.settle(ledger, cx, name, &refs)) {
         return Ok(CommandReply::Done);
     }
     let record = ledger.repositories.get(name).expect("found above");
-    let fresh = |branch: &str, known: Option<&RefState>| match known {
+    let fresh = |branch: &str, ref_state: Option<&RefState>| match ref_state {
         _ if !ledger.has(Feature::RefLookups) => true,
-        Some(known) => looked.is_newer(known),
+        Some(ref_state) => lookup.is_newer(ref_state),
         None => record
             .deletions(branch)
-            .all(|deleted| looked.since.is_none_or(|since| deleted.seq <= since)),
+            .all(|deleted| lookup.since.is_none_or(|since| deleted.seq <= since)),
     };
     // Start one run per command, because ids are sequences. The caller repeats the command until
     // nothing changes.
@@ -269,11 +269,11 @@ pub(super) fn observe(
         no_cache: false,
         trace,
     };
-    let pusher = looked.pushers.get(&branch).cloned();
+    let pusher = lookup.pushers.get(&branch).cloned();
     let run = run::start(ledger, cx, pusher.as_deref().unwrap_or("farm"), submit);
     input_version::record_push(ledger, name, run, &branch, &commit);
     let key = (name.clone(), branch);
-    let known = ledger
+    let ref_state = ledger
         .refs
         .get(&key)
         .filter(|_| ledger.has(Feature::RefLookups));
@@ -281,7 +281,7 @@ pub(super) fn observe(
         commit,
         seen_at: cx.now,
         run: Some(run),
-        first: known.map(RefState::first_commit),
+        first: ref_state.map(RefState::first_commit),
         pusher,
     };
     ledger.refs.insert(key, state);
@@ -293,10 +293,10 @@ fn record_listing(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &RepositoryName,
-    looked: &RefLookup,
+    lookup: &RefLookup,
 ) -> bool {
     let mut changed = false;
-    for (branch, commit) in &looked.stale {
+    for (branch, commit) in &lookup.stale {
         let key = (name.clone(), branch.clone());
         if !ledger.refs.contains(&key) {
             let state = RefState {
@@ -312,15 +312,15 @@ fn record_listing(
     }
     let record = ledger.repositories.get(name).expect("the caller found it");
     let completes =
-        looked.listed == Some(record.revision) && record.listing != BranchListing::Complete;
-    let renames = looked.default_branch.is_some() && looked.default_branch != record.remote_default;
+        lookup.listed == Some(record.revision) && record.listing != BranchListing::Complete;
+    let renames = lookup.default_branch.is_some() && lookup.default_branch != record.remote_default;
     if completes || renames {
         let record = ledger.repositories.get_mut(name).expect("found above");
         if completes {
             record.listing = BranchListing::Complete;
         }
         if renames {
-            record.remote_default.clone_from(&looked.default_branch);
+            record.remote_default.clone_from(&lookup.default_branch);
         }
     }
     changed || completes || renames
@@ -347,16 +347,16 @@ fn drop_branches(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &RepositoryName,
-    looked: &RefLookup,
+    lookup: &RefLookup,
 ) -> bool {
     let mut dropped = false;
-    for branch in &looked.gone {
+    for branch in &lookup.gone {
         let key = (name.clone(), branch.clone());
-        let known = ledger.refs.get(&key);
-        if let Some(known) = known.filter(|known| looked.is_newer(known)) {
+        let ref_state = ledger.refs.get(&key);
+        if let Some(ref_state) = ref_state.filter(|ref_state| lookup.is_newer(ref_state)) {
             let deleted = DeletedBranch {
                 branch: branch.clone(),
-                first: known.first_commit(),
+                first: ref_state.first_commit(),
                 seq: cx.seq,
             };
             let record = ledger.repositories.get_mut(name);
@@ -514,12 +514,12 @@ pub(super) fn define(
     let mut copies: Vec<BaseState> = images
         .map(|(image, channel)| {
             let same = |base: &&BaseState| base.image == *image && base.channel == *channel;
-            let known = before.and_then(|before| before.images().find(same));
+            let previous_image = before.and_then(|before| before.images().find(same));
             BaseState {
                 image: image.clone(),
                 channel: channel.clone(),
-                baked: match known {
-                    Some(known) if !bakes => known.baked,
+                baked: match previous_image {
+                    Some(previous_image) if !bakes => previous_image.baked,
                     _ => ledger.input_channel(&key.0, image, channel),
                 },
             }
@@ -553,14 +553,14 @@ pub(super) fn fire(
         kind: "calendar".into(),
         name: key.1.to_string(),
     };
-    let known = ledger.crons.get(&key).ok_or_else(not_found)?;
-    if ledger.has(Feature::DeclaredSchedules) && !ledger.is_still_declared(known) {
+    let cron_state = ledger.crons.get(&key).ok_or_else(not_found)?;
+    if ledger.has(Feature::DeclaredSchedules) && !ledger.is_still_declared(cron_state) {
         // The repository was deleted before deletion also removed schedules.
         remove_schedules(ledger, |other, _| *other == key);
         return Ok(CommandReply::Unchanged);
     }
-    let moved = ledger.first_changed_input(known);
-    if due <= known.fired && moved.is_none() {
+    let moved = ledger.first_changed_input(cron_state);
+    if due <= cron_state.fired && moved.is_none() {
         return Ok(CommandReply::Unchanged);
     }
     let cron = ledger.crons.get_mut(&key).ok_or_else(not_found)?;

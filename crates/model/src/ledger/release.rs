@@ -114,8 +114,8 @@ fn release_image(
     let versions = ledger.versions.keys();
     let versions = versions.filter(|version| version.image == name);
     for version in versions.cloned().collect::<Vec<VersionRef>>() {
-        if let Some(gone) = ledger.versions.remove(&version) {
-            ledger.index.mark_unpublished(gone.run);
+        if let Some(removed_version) = ledger.versions.remove(&version) {
+            ledger.index.mark_unpublished(removed_version.run);
         }
     }
     ledger.images.remove(&name);

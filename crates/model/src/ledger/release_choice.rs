@@ -126,8 +126,8 @@ impl<'a> Chooser<'a> {
             (blocked.is_rotation || failed.has_same_keys(content))
                 && blocked.secrets.iter().all(has_secret)
         };
-        let found = self.fleet.releases.blocked.iter().find(matches);
-        found.filter(|_| content != self.good)
+        let block = self.fleet.releases.blocked.iter().find(matches);
+        block.filter(|_| content != self.good)
     }
 
     /// These settings with the newest secret versions, unless the rotation to those has failed.
@@ -198,37 +198,37 @@ impl<'a> Chooser<'a> {
             None if *content == RevisionRecord::default() => return Vec::new(),
             None => &no_app,
         };
-        let mut found = Vec::new();
+        let mut mismatches = Vec::new();
         let missing = app.needs.iter().filter(|name| !content.settings.has(name));
         let missing: Vec<String> = missing.cloned().collect();
         if !missing.is_empty() {
-            found.push(SettingsMismatch::Missing(missing));
+            mismatches.push(SettingsMismatch::Missing(missing));
         }
         let selected = content.services.iter();
         for name in selected.filter(|name| !app.services.contains_key(*name)) {
-            found.push(SettingsMismatch::UnknownService {
+            mismatches.push(SettingsMismatch::UnknownService {
                 name: name.clone(),
                 known: app.services.keys().cloned().collect(),
             });
         }
-        let named = content.settings.secrets().into_iter();
-        let unknown = named.filter(|name| !content.secrets.contains_key(*name));
+        let secret_names = content.settings.secrets().into_iter();
+        let unknown = secret_names.filter(|name| !content.secrets.contains_key(*name));
         let unknown: Vec<SecretName> = unknown.cloned().collect();
         if !unknown.is_empty() {
-            found.push(SettingsMismatch::UnknownSecrets(unknown));
+            mismatches.push(SettingsMismatch::UnknownSecrets(unknown));
         }
         let mut secrets = content.secrets.iter();
         if !app.has_daemon()
             && let Some((name, _)) = secrets.find(|(_, pinned)| pinned.reference.is_none())
         {
-            found.push(SettingsMismatch::StoredSecret(name.clone()));
+            mismatches.push(SettingsMismatch::StoredSecret(name.clone()));
         }
         if let Some(azure) = &self.fleet.spec.azure {
             let settings = (!app.has_daemon()).then_some(&content.settings);
             let reference = |name: &SecretName| content.secrets.get(name)?.reference.clone();
             let size = user_data_size(azure, settings, reference);
             if size > USER_DATA_MAX {
-                found.push(SettingsMismatch::UserData(size));
+                mismatches.push(SettingsMismatch::UserData(size));
             }
         }
         let size = |name: &SecretName| {
@@ -240,9 +240,9 @@ impl<'a> Chooser<'a> {
         };
         let uses = content.settings.values().filter_map(SettingValue::secret);
         if uses.filter_map(size).sum::<usize>() > RELEASE_SECRETS_MAX {
-            found.push(SettingsMismatch::TooLarge);
+            mismatches.push(SettingsMismatch::TooLarge);
         }
-        found
+        mismatches
     }
 
     fn choose(&self, request: &RolloutRequest) -> Result<SettingsChoice, SettingsMismatch> {
@@ -293,10 +293,10 @@ impl<'a> Chooser<'a> {
         if *content == RevisionRecord::default() {
             return SettingsRevision::NONE;
         }
-        let mut known = self.ledger.revisions_of(&self.fleet.spec.name);
-        let found = known.find(|(_, record)| *record == content);
+        let mut revisions = self.ledger.revisions_of(&self.fleet.spec.name);
+        let existing_revision = revisions.find(|(_, record)| *record == content);
         let next = SettingsRevision(self.fleet.releases.last.0 + 1);
-        found.map_or(next, |(revision, _)| revision)
+        existing_revision.map_or(next, |(revision, _)| revision)
     }
 }
 
@@ -377,11 +377,11 @@ impl Ledger {
             version: request.version.clone(),
             cause,
         });
-        let mut found: Vec<String> = problems.map(|problem| problem.to_string()).collect();
+        let mut obstacles: Vec<String> = problems.map(|problem| problem.to_string()).collect();
         if self.check_commands(fleet, request).is_err() {
-            found.extend(self.missing_commands(&fleet.spec, &request.version));
+            obstacles.extend(self.missing_commands(&fleet.spec, &request.version));
         }
-        found
+        obstacles
     }
 
     /// The blocked revisions that hold back the declared settings or the newest secret versions.
@@ -392,11 +392,13 @@ impl Ledger {
         };
         let chooser = Chooser::new(self, fleet, version);
         let plain = declared(&fleet.spec);
-        let wanted = [
+        let contents = [
             chooser.pinned(&plain, SecretAge::Newest),
             chooser.with_usable_secrets(&plain).0,
         ];
-        let blocks = wanted.iter().filter_map(|content| chooser.blocker(content));
+        let blocks = contents
+            .iter()
+            .filter_map(|content| chooser.blocker(content));
         blocks.map(|blocked| blocked.revision).collect()
     }
 
@@ -409,8 +411,10 @@ impl Ledger {
     /// The settings revision of a fleet's target.
     pub fn target_revision(&self, fleet: &FleetRecord) -> SettingsRevision {
         let active = fleet.active.and_then(|id| self.rollouts.get(&id));
-        let wanted = active.and_then(Rollout::wanted_release);
-        wanted.map_or(fleet.releases.good, |wanted| wanted.revision)
+        let target_release = active.and_then(Rollout::wanted_release);
+        target_release.map_or(fleet.releases.good, |target_release| {
+            target_release.revision
+        })
     }
 
     /// The revision whose plain settings a rollback to this version restores.

@@ -21,9 +21,9 @@ pub(super) fn remove(
     reason: Option<String>,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.check_access(who, AccessVerb::Manage, None)?;
-    let known = ledger.removed.contains(&worker);
+    let is_removed = ledger.removed.contains(&worker);
     let Some(reason) = reason else {
-        return Ok(match known {
+        return Ok(match is_removed {
             true => {
                 ledger.removed.remove(&worker);
                 CommandReply::Done
@@ -31,7 +31,7 @@ pub(super) fn remove(
             false => CommandReply::Unchanged,
         });
     };
-    if known {
+    if is_removed {
         return Ok(CommandReply::Unchanged);
     }
     // A misspelt name would leave the intended worker active.

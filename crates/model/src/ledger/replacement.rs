@@ -153,8 +153,8 @@ pub(super) fn restart(
         return Ok(CommandReply::Rollout(Some(id)));
     }
     let target = fleet.target.clone();
-    let wanted = fleet.manual_request(version, &who.name);
-    let id = begin(ledger, cx, name, wanted);
+    let rollout_request = fleet.manual_request(version, &who.name);
+    let id = begin(ledger, cx, name, rollout_request);
     // The version has passed its gates, and still belongs to the run that brought it.
     let rollout = ledger.rollouts.get_mut(&id).expect("just begun");
     rollout.gates.clear();

@@ -177,8 +177,8 @@ impl Ledger {
         let none = FastCopies::default();
         for set in &fleet.sets {
             let region = set.region.as_ref().map(RegionName::as_str);
-            let found = copies.iter().find(|one| Some(&*one.region) == region);
-            obstacles = obstacles.and(&found.unwrap_or(&none).obstacles());
+            let regional_copy = copies.iter().find(|one| Some(&*one.region) == region);
+            obstacles = obstacles.and(&regional_copy.unwrap_or(&none).obstacles());
         }
         Some(ReplicaWait {
             obstacles,

@@ -256,16 +256,18 @@ impl Ledger {
     /// Returns the request's earlier result, or why it cannot be accepted.
     pub(super) fn stored_result(
         &self,
-        asked: &RequestFingerprint,
+        fingerprint: &RequestFingerprint,
         now: Timestamp,
     ) -> Option<Result<CommandReply, CommandRejection>> {
-        let before = self.requests.get(&asked.key);
+        let before = self.requests.get(&fingerprint.key);
         let Some(before) = before.filter(|kept| !is_expired(kept.at, now)) else {
-            return self.storage_limit_rejection(&asked.scope(), now).map(Err);
+            return self
+                .storage_limit_rejection(&fingerprint.scope(), now)
+                .map(Err);
         };
-        let differs = before.content.is_some() && before.content != asked.content;
-        if before.kind != asked.kind || differs {
-            let id = &asked.key.id;
+        let differs = before.content.is_some() && before.content != fingerprint.content;
+        if before.kind != fingerprint.kind || differs {
+            let id = &fingerprint.key.id;
             return Some(Err(match self.has(Feature::RequestContents) {
                 true => CommandRejection::Reused(id.to_string()),
                 // Stored text: replicas of all versions must produce the same bytes.
@@ -306,19 +308,19 @@ impl Ledger {
     pub(super) fn store_result(
         &mut self,
         cx: &ApplyContext,
-        asked: RequestFingerprint,
+        fingerprint: RequestFingerprint,
         result: &Result<CommandReply, CommandRejection>,
     ) {
         if result.is_err() {
             return;
         }
-        let scope = asked.scope();
+        let scope = fingerprint.scope();
         let RequestFingerprint {
             key,
             kind,
             content,
             team,
-        } = asked;
+        } = fingerprint;
         if self.known.ages.count(&scope) >= REQUESTS_MAX
             && let Some((at, oldest)) = self.known.ages.first(&scope).cloned()
         {

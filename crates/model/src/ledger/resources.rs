@@ -187,18 +187,18 @@ pub struct RanWell {
 impl FleetRecord {
     /// Describes the parts of a new declaration that do not apply to instances immediately; None if
     /// all do.
-    pub fn deferred_changes(&self, wanted: &FleetSpec) -> Option<String> {
+    pub fn deferred_changes(&self, desired_spec: &FleetSpec) -> Option<String> {
         self.good.as_ref()?;
         let now = &self.spec;
         // The leader applies `replaceAfter` at once.
         let health = HealthSpec {
-            replace_after: wanted.health.replace_after,
+            replace_after: desired_spec.health.replace_after,
             ..now.health.clone()
         };
         let changed = [
-            ("health check", health != wanted.health),
-            ("drain timeout", now.drain != wanted.drain),
-            ("served port", now.serve != wanted.serve),
+            ("health check", health != desired_spec.health),
+            ("drain timeout", now.drain != desired_spec.drain),
+            ("served port", now.serve != desired_spec.serve),
         ];
         let changed: Vec<&str> = changed
             .into_iter()
@@ -232,8 +232,8 @@ impl FleetRecord {
     pub(super) fn settle_on(&mut self, rollout: &Rollout, now: Timestamp) {
         let to = &rollout.to;
         let before = self.good.replace(to.clone());
-        let known = |well: &RanWell| well.version == *to && !well.passed;
-        let back = self.well.iter().position(known);
+        let is_target_entry = |well: &RanWell| well.version == *to && !well.passed;
+        let back = self.well.iter().position(is_target_entry);
         match (back.filter(|_| rollout.run.is_none()), before) {
             (Some(place), before) => {
                 for (other, well) in self.well.iter_mut().enumerate() {
@@ -277,16 +277,21 @@ impl Ledger {
             well.any(|well| well.passed && well.version == *version)
         };
         let well = fleet.well.iter().filter(|well| !well.passed);
-        let mut known = well
+        let mut candidates = well
             .map(|well| &well.version)
             // Older records store only this one.
-            .chain(fleet.previous_good.iter().filter(|known| !passed(known)));
+            .chain(
+                fleet
+                    .previous_good
+                    .iter()
+                    .filter(|candidates| !passed(candidates)),
+            );
         let usable = |version: &&VersionRef| {
             let present = fleet.good.as_ref() == Some(*version);
             let there = self.versions.contains(*version) && !fleet.barred.contains(*version);
             there && !present && self.rollout_blocker(fleet, version).is_none()
         };
-        known.find(usable).cloned()
+        candidates.find(usable).cloned()
     }
 }
 
@@ -421,12 +426,12 @@ fn apply_fleet(
     moved: &dyn Fn(u64) -> Result<(), CommandRejection>,
     foreign: &dyn Fn(&TeamName) -> Result<CommandReply, CommandRejection>,
 ) -> Result<CommandReply, CommandRejection> {
-    let taken = ledger.fleets.iter().find(|(name, fleet)| {
+    let conflicting_fleet = ledger.fleets.iter().find(|(name, fleet)| {
         **name != spec.name
             && fleet.spec.provider == spec.provider
             && fleet.spec.listen == spec.listen
     });
-    if let (Some((name, fleet)), Some(listen)) = (taken, spec.listen) {
+    if let (Some((name, fleet)), Some(listen)) = (conflicting_fleet, spec.listen) {
         let holder = match ledger.has(Feature::TeamBoundaries) && fleet.spec.team != spec.team {
             true => "a fleet of another team".to_owned(),
             false => format!("fleet `{name}`"),
@@ -437,9 +442,9 @@ fn apply_fleet(
     }
     ledger.check_policy(&spec)?;
     // Repairs would apply the new check to the running version, which could never pass it.
-    let known = ledger.fleets.get(&spec.name);
-    let known = known.filter(|known| known.spec.team == spec.team);
-    let good = known.and_then(|known| known.good.as_ref());
+    let fleet_record = ledger.fleets.get(&spec.name);
+    let fleet_record = fleet_record.filter(|fleet_record| fleet_record.spec.team == spec.team);
+    let good = fleet_record.and_then(|fleet_record| fleet_record.good.as_ref());
     if let Some(problem) = good.and_then(|good| ledger.missing_port(&spec, good)) {
         return Err(CommandRejection::Forbidden(problem));
     }
@@ -452,11 +457,11 @@ fn apply_fleet(
             spec.name
         )));
     }
-    if let Some(known) = known {
-        pool::carry_over(&known.spec, &mut spec);
+    if let Some(fleet_record) = fleet_record {
+        pool::carry_over(&fleet_record.spec, &mut spec);
     }
     let size: u32 = spec.sets.iter().map(|set| set.count).sum();
-    let added = size.saturating_sub(known.map_or(0, FleetRecord::total));
+    let added = size.saturating_sub(fleet_record.map_or(0, FleetRecord::total));
     ledger.check_instance_quota(&spec.team, added)?;
     let name = spec.name.clone();
     let revision = match ledger.fleets.get_mut(&name) {

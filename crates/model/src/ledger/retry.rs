@@ -151,17 +151,17 @@ impl RetryRun {
 }
 
 /// Resolves a step reference to an index. The base has index 0.
-fn resolve_step(run: RunId, steps: &[StepRecord], wanted: &str) -> Result<usize, RetryProblem> {
+fn resolve_step(run: RunId, steps: &[StepRecord], step_name: &str) -> Result<usize, RetryProblem> {
     if steps.is_empty() {
         return Err(RetryProblem::NoSteps { run });
     }
-    let by_place = wanted.parse::<usize>().ok();
+    let by_place = step_name.parse::<usize>().ok();
     let by_place = by_place.filter(|place| *place >= 1 && *place < steps.len());
     by_place
-        .or_else(|| steps.iter().position(|step| step.title == wanted))
+        .or_else(|| steps.iter().position(|step| step.title == step_name))
         .ok_or_else(|| RetryProblem::NoSuchStep {
             run,
-            step: wanted.to_owned(),
+            step: step_name.to_owned(),
             last: steps.len() - 1,
         })
 }

@@ -307,8 +307,8 @@ impl Ledger {
             services: Vec::new(),
             secrets: BTreeMap::new(),
         };
-        let found = self.revisions.get(&(fleet.clone(), revision));
-        found.unwrap_or(&EMPTY)
+        let record = self.revisions.get(&(fleet.clone(), revision));
+        record.unwrap_or(&EMPTY)
     }
 
     /// The kept revisions of a fleet.
@@ -399,14 +399,14 @@ pub(super) fn end_delivery(ledger: &mut Ledger, task: TaskId, output: &BatchOutp
     // repair replace an unhealthy instance at once, and so without end.
     let is_repair = order.batch.is_none();
     let reported = output.instances.iter().filter(|one| one.good || is_repair);
-    let named: BTreeSet<&InstanceName> = order.instances.iter().collect();
-    let done = reported.filter(|one| named.contains(&one.name));
+    let instance_names: BTreeSet<&InstanceName> = order.instances.iter().collect();
+    let delivered_instances = reported.filter(|one| instance_names.contains(&one.name));
     let fleet = ledger.fleets.get(&order.fleet);
     if fleet.is_none_or(|fleet| fleet.releases.last.is_none()) {
         return;
     }
     let fleet = ledger.fleets.get_mut(&order.fleet).expect("found above");
-    for instance in done {
+    for instance in delivered_instances {
         fleet.releases.set_delivered(&instance.name, Some(revision));
     }
 }
@@ -477,8 +477,8 @@ pub(super) fn record_success(ledger: &mut Ledger, id: RolloutId) {
         return;
     }
     let earlier = &mut releases.earlier;
-    let known = earlier.iter().position(|one| one.version == rollout.to);
-    if let Some(place) = known.filter(|_| settings.is_restored) {
+    let position = earlier.iter().position(|one| one.version == rollout.to);
+    if let Some(place) = position.filter(|_| settings.is_restored) {
         earlier.drain(..=place);
     } else {
         earlier.splice(..0, rollout.old_release());
@@ -488,15 +488,16 @@ pub(super) fn record_success(ledger: &mut Ledger, id: RolloutId) {
 
 /// Deletes the revisions and secret values that a fleet no longer needs, or all of a removed fleet.
 pub(super) fn collect_unused(ledger: &mut Ledger, name: &FleetName) {
-    let mut kept: BTreeSet<SettingsRevision> = BTreeSet::new();
+    let mut used_revisions: BTreeSet<SettingsRevision> = BTreeSet::new();
     if let Some(fleet) = ledger.fleets.get(name) {
         let in_use = ledger.releases_in_use(fleet);
         let releases = in_use.iter().chain(&fleet.releases.earlier);
-        kept.extend(releases.map(|release| release.revision));
-        kept.extend(fleet.releases.blocked.iter().map(|one| one.revision));
+        used_revisions.extend(releases.map(|release| release.revision));
+        used_revisions.extend(fleet.releases.blocked.iter().map(|one| one.revision));
     }
     let stored = ledger.revisions_of(name).map(|(revision, _)| revision);
-    let unused: Vec<SettingsRevision> = stored.filter(|one| !kept.contains(one)).collect();
+    let unused: Vec<SettingsRevision> =
+        stored.filter(|one| !used_revisions.contains(one)).collect();
     for revision in unused {
         ledger.revisions.remove(&(name.clone(), revision));
     }

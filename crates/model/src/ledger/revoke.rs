@@ -50,21 +50,21 @@ pub struct Revocation {
 impl Ledger {
     /// The lowest revoked layer of an image or of its stages, with its revocation.
     pub fn revoked_layer_of(&self, image: &BakedImage) -> Option<(Digest, &Revocation)> {
-        let mut found = image
+        let mut revoked_layers = image
             .source_layers()
             .filter_map(|layer| Some((*layer, self.revoked.get(layer)?)));
-        found.next()
+        revoked_layers.next()
     }
 
     /// Revoked layers that are in use where they must not be. Always empty: an invariant for tests
     /// and simulations.
     pub fn revoked_in_use(&self) -> Vec<Digest> {
-        let known = self
+        let cached_layers = self
             .layers
             .iter()
             .map(|(_, record)| record)
             .map(|layer| layer.manifest);
-        let done = self
+        let finished_layers = self
             .tasks
             .iter()
             .map(|(_, record)| record)
@@ -76,7 +76,7 @@ impl Ledger {
             .map(|(_, record)| record)
             .filter(|version| version.revoked.is_none());
         let published = clean.flat_map(|version| version.image.source_layers().copied());
-        let used = known.chain(done).chain(published);
+        let used = cached_layers.chain(finished_layers).chain(published);
         used.filter(|layer| self.revoked.contains(layer)).collect()
     }
 }
@@ -108,25 +108,25 @@ pub(super) fn revoke(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
-    named: Digest,
+    layer_digest: Digest,
     reason: &str,
 ) -> Result<CommandReply, CommandRejection> {
     // Layers are shared by all teams.
     ledger.check_access(who, AccessVerb::Manage, None)?;
-    let known = LayerGraph::of(ledger);
-    let roots = known.named(named);
+    let graph = LayerGraph::of(ledger);
+    let roots = graph.named(layer_digest);
     if roots.is_empty() {
-        if ledger.revoked.contains(&named) {
+        if ledger.revoked.contains(&layer_digest) {
             return Ok(CommandReply::Unchanged);
         }
         return Err(CommandRejection::NotFound {
             kind: "layer".into(),
-            name: named.to_string(),
+            name: layer_digest.to_string(),
         });
     }
     let mut all = BTreeMap::new();
     for root in roots {
-        for layer in known.above(root) {
+        for layer in graph.above(root) {
             all.entry(layer).or_insert(root);
         }
     }
@@ -282,7 +282,7 @@ struct LayerGraph {
 
 impl LayerGraph {
     fn of(ledger: &Ledger) -> LayerGraph {
-        let mut known = LayerGraph {
+        let mut graph = LayerGraph {
             by_key: BTreeMap::new(),
             above: BTreeMap::new(),
         };
@@ -291,22 +291,22 @@ impl LayerGraph {
             .iter()
             .map(|(_, record)| record)
             .filter(|task| !task.ended());
-        let done = open.flat_map(|task| task.finished_layers());
+        let finished_layers = open.flat_map(|task| task.finished_layers());
         let layers: Vec<&CachedLayer> = ledger
             .layers
             .iter()
             .map(|(_, record)| record)
-            .chain(done)
+            .chain(finished_layers)
             .collect();
         for layer in &layers {
-            let addresses = known.by_key.entry(layer.key).or_default();
+            let addresses = graph.by_key.entry(layer.key).or_default();
             addresses.insert(layer.manifest);
         }
         for layer in &layers {
             let below: Vec<Digest> = match (layer.below, layer.parent) {
                 (Some(below), _) => vec![below],
                 // The parent address was not recorded, so assume any layer with the parent key.
-                (None, Some(parent)) => known
+                (None, Some(parent)) => graph
                     .by_key
                     .get(&parent)
                     .into_iter()
@@ -316,7 +316,7 @@ impl LayerGraph {
                 (None, None) => Vec::new(),
             };
             for below in below {
-                known.above.entry(below).or_default().insert(layer.manifest);
+                graph.above.entry(below).or_default().insert(layer.manifest);
             }
         }
         let images = ledger
@@ -333,23 +333,31 @@ impl LayerGraph {
         );
         for image in images {
             for layer in image.source_layers() {
-                known.above.entry(*layer).or_default();
+                graph.above.entry(*layer).or_default();
             }
             for pair in image.layers.windows(2) {
-                known.above.entry(pair[0]).or_default().insert(pair[1]);
+                graph.above.entry(pair[0]).or_default().insert(pair[1]);
             }
         }
-        known
+        graph
     }
 
     /// The addresses that a key or an address refers to.
-    fn named(&self, named: Digest) -> Vec<Digest> {
-        let of_key = self.by_key.get(&named).into_iter().flatten().copied();
+    fn named(&self, layer_digest: Digest) -> Vec<Digest> {
+        let of_key = self
+            .by_key
+            .get(&layer_digest)
+            .into_iter()
+            .flatten()
+            .copied();
         let mut roots: Vec<Digest> = of_key.collect();
-        let is_address = self.above.contains_key(&named)
-            || self.by_key.values().any(|layers| layers.contains(&named));
-        if is_address && !roots.contains(&named) {
-            roots.push(named);
+        let is_address = self.above.contains_key(&layer_digest)
+            || self
+                .by_key
+                .values()
+                .any(|layers| layers.contains(&layer_digest));
+        if is_address && !roots.contains(&layer_digest) {
+            roots.push(layer_digest);
         }
         roots
     }

@@ -35,9 +35,9 @@ impl Ledger {
         if self.has(Feature::RecordedAncestry) {
             return self.recorded_descendants(version).into_iter().collect();
         }
-        let known = self.versions.get(version);
-        let last = known.and_then(|version| version.image.layers.last());
-        let team = known.map(|version| &version.team);
+        let version_record = self.versions.get(version);
+        let last = version_record.and_then(|version| version.image.layers.last());
+        let team = version_record.map(|version| &version.team);
         let own = |record: &ImageVersion| {
             !self.has(Feature::TeamRevocations) || Some(&record.team) == team
         };
@@ -91,15 +91,15 @@ pub(super) fn revoke(
     version: &VersionRef,
     reason: &str,
 ) -> Result<CommandReply, CommandRejection> {
-    let known = ledger
+    let version_record = ledger
         .versions
         .get(version)
         .ok_or_else(|| not_found(version))?;
-    ledger.check_access(who, AccessVerb::Manage, Some(&known.team))?;
+    ledger.check_access(who, AccessVerb::Manage, Some(&version_record.team))?;
     let own = ledger.has(Feature::TeamRevocations);
     // An inherited revocation would be lifted together with its ancestor's.
     let inherited = |revoked: &Revocation| own && named(ledger, revoked).as_ref() != Some(version);
-    if known
+    if version_record
         .revoked
         .as_ref()
         .is_some_and(|revoked| !inherited(revoked))
@@ -107,13 +107,13 @@ pub(super) fn revoke(
         return Ok(CommandReply::Unchanged);
     }
     let revocation = Revocation {
-        cause: cause(&known.image),
+        cause: cause(&version_record.image),
         reason: reason.to_owned(),
         by: who.name.clone(),
         at: cx.now,
         version: own.then(|| version.clone()),
     };
-    let owner = known.team.clone();
+    let owner = version_record.team.clone();
     let mut versions = ledger.descendants(version);
     versions.retain(|hit| {
         let record = ledger.versions.get(hit);
@@ -132,11 +132,11 @@ pub(super) fn revoke(
     };
     let (inside, outside): (Vec<VersionRef>, Vec<VersionRef>) =
         versions.iter().cloned().partition(is_told_all);
-    let told = format!("{version} was revoked by {}: {reason}", who.name);
-    stop(ledger, cx, &inside, &told);
+    let message = format!("{version} was revoked by {}: {reason}", who.name);
+    stop(ledger, cx, &inside, &message);
     for hit in outside {
-        let told = format!("{hit} builds on a version that team {owner} revoked: {reason}");
-        stop(ledger, cx, &[hit], &told);
+        let message = format!("{hit} builds on a version that team {owner} revoked: {reason}");
+        stop(ledger, cx, &[hit], &message);
     }
     Ok(CommandReply::Revoked {
         layers: 0,
@@ -160,12 +160,13 @@ fn stop(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason:
 
 /// Drops queued rollout requests for these versions.
 fn drop_requests(ledger: &mut Ledger, cx: &ApplyContext, versions: &[VersionRef], reason: &str) {
-    let asked = ledger.fleets.iter().filter(|(_, fleet)| {
+    let requesting_fleets = ledger.fleets.iter().filter(|(_, fleet)| {
         let requested = fleet.requested.as_ref();
         requested.is_some_and(|requested| versions.contains(&requested.version))
     });
-    let asked: Vec<FleetName> = asked.map(|(name, _)| name.clone()).collect();
-    for name in asked {
+    let requesting_fleets: Vec<FleetName> =
+        requesting_fleets.map(|(name, _)| name.clone()).collect();
+    for name in requesting_fleets {
         drop_request(ledger, cx, &name, reason);
     }
 }
@@ -188,32 +189,34 @@ fn cause(image: &BakedImage) -> Digest {
 /// The explicitly revoked version behind this revocation; None if a layer was revoked or the
 /// version is gone.
 fn named(ledger: &Ledger, revocation: &Revocation) -> Option<VersionRef> {
-    let known = |version: &VersionRef| ledger.versions.contains(version);
+    let version_exists = |version: &VersionRef| ledger.versions.contains(version);
     if let Some(version) = &revocation.version {
-        return Some(version.clone()).filter(known);
+        return Some(version.clone()).filter(version_exists);
     }
     // If no version was recorded, use the first version that ends with the layer.
     let marked = ledger.versions.iter();
     let mut marked = marked.filter(|(_, record)| record.revoked.as_ref() == Some(revocation));
-    let found = marked.find(|(_, record)| cause(&record.image) == revocation.cause);
-    found.map(|(version, _)| version.clone())
+    let revoked_entry = marked.find(|(_, record)| cause(&record.image) == revocation.cause);
+    revoked_entry.map(|(version, _)| version.clone())
 }
 
 /// Another revocation that covers a version: that of one of its layers, or of a version that it
 /// builds on.
 fn inherited_revocation(ledger: &Ledger, version: &VersionRef) -> Option<Revocation> {
-    let known = ledger.versions.get(version)?;
-    let layers = &known.image.layers;
-    if let Some((_, revocation)) = ledger.revoked_layer_of(&known.image) {
+    let version_record = ledger.versions.get(version)?;
+    let layers = &version_record.image.layers;
+    if let Some((_, revocation)) = ledger.revoked_layer_of(&version_record.image) {
         return Some(revocation.clone());
     }
     if ledger.has(Feature::RecordedAncestry) {
         let (below, revocation) = revoked_ancestor(ledger, version)?;
-        return Some(revocation.passed_on(&ledger.versions.get(&below)?.team, &known.team));
+        return Some(
+            revocation.passed_on(&ledger.versions.get(&below)?.team, &version_record.team),
+        );
     }
     let mut others = ledger.versions.iter().filter_map(|(other, record)| {
         let revocation = record.revoked.as_ref()?;
-        let of_team = record.team == known.team;
+        let of_team = record.team == version_record.team;
         let lies_on = of_team && other != version && layers.contains(&cause(&record.image));
         (lies_on && named(ledger, revocation).as_ref() == Some(other)).then_some(revocation)
     });
@@ -313,15 +316,15 @@ pub(super) fn restore(
     who: &Principal,
     version: &VersionRef,
 ) -> Result<CommandReply, CommandRejection> {
-    let known = ledger
+    let version_record = ledger
         .versions
         .get(version)
         .ok_or_else(|| not_found(version))?;
-    ledger.check_access(who, AccessVerb::Manage, Some(&known.team))?;
-    let Some(revocation) = known.revoked.clone() else {
+    ledger.check_access(who, AccessVerb::Manage, Some(&version_record.team))?;
+    let Some(revocation) = version_record.revoked.clone() else {
         return Ok(CommandReply::Unchanged);
     };
-    if let Some((layer, _)) = ledger.revoked_layer_of(&known.image) {
+    if let Some((layer, _)) = ledger.revoked_layer_of(&version_record.image) {
         return Err(CommandRejection::Forbidden(format!(
             // Stored text: replicas of all versions must produce the same bytes.
             "layer {} of {version} is revoked, and that is for ever: bake it again",
@@ -355,11 +358,11 @@ pub(super) fn delete(
     {
         return result;
     }
-    let known = ledger
+    let version_record = ledger
         .versions
         .get(version)
         .ok_or_else(|| not_found(version))?;
-    ledger.check_access(who, AccessVerb::Manage, Some(&known.team))?;
+    ledger.check_access(who, AccessVerb::Manage, Some(&version_record.team))?;
     if ledger.has(Feature::ImageRetirement) {
         return retire::delete_version(ledger, cx, version, keep_copies);
     }
@@ -368,8 +371,8 @@ pub(super) fn delete(
             "{version} is kept: {need}"
         )));
     }
-    if let Some(gone) = ledger.versions.remove(version) {
-        ledger.index.mark_unpublished(gone.run);
+    if let Some(removed_version) = ledger.versions.remove(version) {
+        ledger.index.mark_unpublished(removed_version.run);
     }
     Ok(CommandReply::Done)
 }

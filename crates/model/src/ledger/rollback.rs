@@ -153,8 +153,8 @@ pub(super) fn mark(ledger: &mut Ledger, id: RolloutId, reason: String) {
         .get(&rollout.fleet)
         .expect("a rollout's fleet");
     let earlier = fleet.well.iter().map(|well| &well.version);
-    let mut known = earlier.chain(&fleet.previous_good).chain(&fleet.good);
-    let ran_here = known.any(|version| *version == rollout.to);
+    let mut candidates = earlier.chain(&fleet.previous_good).chain(&fleet.good);
+    let ran_here = candidates.any(|version| *version == rollout.to);
     let rollout = ledger.rollouts.get_mut(&id).expect("found above");
     rollout.urgent = ran_here;
     if ran_here {

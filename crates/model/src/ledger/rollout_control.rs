@@ -142,11 +142,11 @@ impl Rollout {
     }
 
     /// Whether an action counts toward the approval that is being collected.
-    fn is_current_approval(&self, said: &ControlRecord) -> bool {
-        let is_spent = said.batches == 0
+    fn is_current_approval(&self, approval: &ControlRecord) -> bool {
+        let is_spent = approval.batches == 0
             && self.approval_time() == ApprovalTime::After
             && self.approvers_needed(ApprovalTime::Before) > 0;
-        said.what == RolloutControl::Approve && !is_spent
+        approval.what == RolloutControl::Approve && !is_spent
     }
 
     /// Number of approvals required.
@@ -156,11 +156,11 @@ impl Rollout {
 
     /// Whether missing approvals block the next batch.
     pub fn awaits_approval(&self) -> bool {
-        let judged = self
+        let has_passed_batch = self
             .batches
             .iter()
             .any(|batch| batch.phase == BatchPhase::Passed);
-        let is_due = judged || self.approval_time() == ApprovalTime::Before;
+        let is_due = has_passed_batch || self.approval_time() == ApprovalTime::Before;
         is_due && self.approvals().len() < self.required_approvals()
     }
 
@@ -344,14 +344,14 @@ pub(super) fn freeze(
         kind: "fleet".into(),
         name: name.to_string(),
     };
-    let known = ledger.fleets.get(&name).ok_or_else(not_found)?;
-    ledger.check_access(who, AccessVerb::Rollout, Some(&known.spec.team))?;
-    if known.frozen.is_some() == frozen.is_some() {
+    let fleet_record = ledger.fleets.get(&name).ok_or_else(not_found)?;
+    ledger.check_access(who, AccessVerb::Rollout, Some(&fleet_record.spec.team))?;
+    if fleet_record.frozen.is_some() == frozen.is_some() {
         return Ok(CommandReply::Unchanged);
     }
-    let known = ledger.fleets.get_mut(&name).expect("found above");
-    known.frozen = frozen;
-    known.changed = cx.seq;
+    let fleet_record = ledger.fleets.get_mut(&name).expect("found above");
+    fleet_record.frozen = frozen;
+    fleet_record.changed = cx.seq;
     Ok(CommandReply::Done)
 }
 

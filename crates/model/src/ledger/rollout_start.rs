@@ -129,62 +129,62 @@ pub(super) fn request(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
-    wanted: RolloutRequest,
+    rollout_request: RolloutRequest,
 ) -> Result<Option<RolloutId>, CommandRejection> {
     let not_found = || CommandRejection::NotFound {
         kind: "fleet".into(),
         name: name.to_string(),
     };
     // Another team may have taken the fleet's key since the run read its pipeline.
-    let fleet = match ledger.versions.get(&wanted.version) {
+    let fleet = match ledger.versions.get(&rollout_request.version) {
         Some(version) => ledger.fleet_named_by(&version.team, name),
         None => ledger.fleets.get(name),
     };
     let fleet = fleet.ok_or_else(not_found)?;
-    check_not_barred(fleet, &wanted.version)?;
+    check_not_barred(fleet, &rollout_request.version)?;
     let newest = fleet
         .requested
         .as_ref()
         .and_then(|requested| requested.run)
         .max(fleet.target.as_ref().and_then(|target| target.run));
-    if wanted.run.is_some() && wanted.run < newest {
+    if rollout_request.run.is_some() && rollout_request.run < newest {
         return Err(CommandRejection::Forbidden(format!(
             "{}{OVERTAKEN}`{name}` has a newer request",
-            wanted.version
+            rollout_request.version
         )));
     }
     if ledger.has(Feature::RolloutPreconditions)
-        && let Some(problem) = ledger.rollout_blocker(fleet, &wanted.version)
+        && let Some(problem) = ledger.rollout_blocker(fleet, &rollout_request.version)
     {
         return Err(CommandRejection::Forbidden(problem));
     }
     if ledger.has(Feature::InstanceLogs)
-        && wanted.run.is_some()
-        && let Some(problem) = fleet.spec.unmeasurable_gate(&wanted.gates)
+        && rollout_request.run.is_some()
+        && let Some(problem) = fleet.spec.unmeasurable_gate(&rollout_request.gates)
     {
         return Err(CommandRejection::Forbidden(problem));
     }
-    if let Some(problem) = unmeasured_version(ledger, fleet, &wanted) {
+    if let Some(problem) = unmeasured_version(ledger, fleet, &rollout_request) {
         return Err(CommandRejection::Forbidden(problem));
     }
     // Manual rollouts use the last run's policy, which may be older than the fleet's declaration.
     if ledger.has(Feature::WaveChecks)
-        && wanted.run.is_some()
+        && rollout_request.run.is_some()
         && fleet.policy().is_none()
-        && let Some(problem) = unmatched_wave(&fleet.spec, &wanted.strategy)
+        && let Some(problem) = unmatched_wave(&fleet.spec, &rollout_request.strategy)
     {
         return Err(CommandRejection::Forbidden(problem));
     }
-    let may_start = admits(ledger, cx, fleet, &wanted)?;
+    let may_start = admits(ledger, cx, fleet, &rollout_request)?;
     // The leader's repair is no newer wish than a request that waits for the policy.
-    let is_repair = wanted.run.is_none()
-        && wanted.requested_by == Principal::farm().name
-        && fleet.good.as_ref() == Some(&wanted.version);
+    let is_repair = rollout_request.run.is_none()
+        && rollout_request.requested_by == Principal::farm().name
+        && fleet.good.as_ref() == Some(&rollout_request.version);
     if !may_start {
-        replace_queued(ledger, cx, name, Some(wanted));
+        replace_queued(ledger, cx, name, Some(rollout_request));
         return Ok(None);
     }
-    let id = begin(ledger, cx, name, wanted);
+    let id = begin(ledger, cx, name, rollout_request);
     // Otherwise the older request would start next, and undo this rollout.
     if ledger.has(Feature::OrderedRollouts) && !is_repair {
         replace_queued(ledger, cx, name, None);
@@ -196,16 +196,16 @@ pub(super) fn request(
 fn unmeasured_version(
     ledger: &Ledger,
     fleet: &FleetRecord,
-    wanted: &RolloutRequest,
+    rollout_request: &RolloutRequest,
 ) -> Option<String> {
     let own = fleet.policy().into_iter().flat_map(|policy| &policy.gates);
-    let is_compared = own.chain(&wanted.gates).any(
+    let is_compared = own.chain(&rollout_request.gates).any(
         |gate| matches!(gate, crate::pipeline::RolloutGate::Compare(gate) if gate.is_built_in),
     );
-    (is_compared && wanted.run.is_some() && !ledger.has_daemon(&wanted.version)).then(|| {
+    (is_compared && rollout_request.run.is_some() && !ledger.has_daemon(&rollout_request.version)).then(|| {
         format!(
             "the gate `compare` of fleet `{}` measures services, but {} has none: add `app.services` to the pipeline, or give the gate `errors` and `requests`",
-            fleet.spec.name, wanted.version
+            fleet.spec.name, rollout_request.version
         )
     })
 }
@@ -225,16 +225,16 @@ fn admits(
     ledger: &Ledger,
     cx: &ApplyContext,
     fleet: &FleetRecord,
-    wanted: &RolloutRequest,
+    rollout_request: &RolloutRequest,
 ) -> Result<bool, CommandRejection> {
-    ledger.choose_settings(fleet, wanted)?;
-    ledger.check_commands(fleet, wanted)?;
+    ledger.choose_settings(fleet, rollout_request)?;
+    ledger.check_commands(fleet, rollout_request)?;
     // A command has one sequence number, so it can create only one rollout id. The leader starts
     // the other rollouts later.
-    let taken =
+    let is_id_taken =
         ledger.has(Feature::OneRolloutPerCommand) && ledger.rollouts.contains(&RolloutId(cx.seq));
-    match ledger.policy_verdict(fleet, wanted, cx.now) {
-        PolicyVerdict::Admit => Ok(fleet.active.is_none() && !taken),
+    match ledger.policy_verdict(fleet, rollout_request, cx.now) {
+        PolicyVerdict::Admit => Ok(fleet.active.is_none() && !is_id_taken),
         PolicyVerdict::Wait(_) => Ok(false),
         PolicyVerdict::Refuse(objection) => Err(CommandRejection::Policy(Box::new(objection))),
     }
@@ -272,31 +272,31 @@ pub(super) fn start_queued(
 /// acceptable. Returns None if nothing changed.
 fn start_request(ledger: &mut Ledger, cx: &ApplyContext, name: &FleetName) -> Option<CommandReply> {
     let fleet = ledger.fleets.get(name)?;
-    let wanted = fleet
+    let rollout_request = fleet
         .requested
         .as_ref()
         .filter(|_| fleet.active.is_none())?;
     // The rollout that has just ended may have barred the same version.
     let usable = match ledger.has(Feature::FleetPolicies) {
-        true => check_not_barred(fleet, &wanted.version),
+        true => check_not_barred(fleet, &rollout_request.version),
         false => Ok(()),
     };
-    let refusal = match usable.and_then(|()| admits(ledger, cx, fleet, wanted)) {
+    let refusal = match usable.and_then(|()| admits(ledger, cx, fleet, rollout_request)) {
         Ok(false) => return None,
         Ok(true) => None,
         Err(rejection) => Some(rejection),
     };
     let fleet = ledger.fleets.get_mut(name)?;
-    let wanted = fleet.requested.take()?;
+    let rollout_request = fleet.requested.take()?;
     let Some(rejection) = refusal else {
-        let id = begin(ledger, cx, name, wanted);
+        let id = begin(ledger, cx, name, rollout_request);
         return Some(CommandReply::Rollout(Some(id)));
     };
     let reason = EndReason::from(rejection.clone());
     fleet.track.dropped = Some(reason.clone());
     fleet.changed = cx.seq;
-    policy::audit_refusal(ledger, cx, &wanted, &rejection);
-    if let Some(run) = wanted.run {
+    policy::audit_refusal(ledger, cx, &rollout_request, &rejection);
+    if let Some(run) = rollout_request.run {
         run::end_rollout_stage(ledger, cx, run, name, Err(reason));
     }
     Some(CommandReply::Done)
@@ -323,20 +323,20 @@ pub(super) fn unmatched_wave(fleet: &FleetSpec, strategy: &RolloutStrategy) -> O
     let sets: BTreeSet<String> = fleet.sets.iter().map(|set| set.name.to_string()).collect();
     let regions = fleet.sets.iter().filter_map(|set| set.region.as_ref());
     let regions: BTreeSet<String> = regions.map(ToString::to_string).collect();
-    let lost = |kind: &str, name: String, known: &BTreeSet<String>| {
-        (!known.contains(&name)).then(|| {
+    let lost = |kind: &str, name: String, known_names: &BTreeSet<String>| {
+        (!known_names.contains(&name)).then(|| {
             format!(
                 "a wave of the rollout names the {kind} `{name}`, which fleet `{}` does not have; it has {}",
                 fleet.name,
-                list(known.clone())
+                list(known_names.clone())
             )
         })
     };
     strategy.waves.iter().find_map(|wave| {
-        let mut named = wave.sets.iter().map(ToString::to_string);
-        let set = named.find_map(|name| lost("set", name, &sets));
-        let mut named = wave.regions.iter().map(ToString::to_string);
-        set.or_else(|| named.find_map(|name| lost("region", name, &regions)))
+        let mut wave_names = wave.sets.iter().map(ToString::to_string);
+        let set = wave_names.find_map(|name| lost("set", name, &sets));
+        let mut wave_names = wave.regions.iter().map(ToString::to_string);
+        set.or_else(|| wave_names.find_map(|name| lost("region", name, &regions)))
     })
 }
 
@@ -346,53 +346,56 @@ pub(super) fn begin(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     name: &FleetName,
-    wanted: RolloutRequest,
+    rollout_request: RolloutRequest,
 ) -> RolloutId {
     let id = RolloutId(cx.seq);
     let remembers = ledger.has(Feature::RolloutSteering);
-    let keeps_on_failure = ledger.has(Feature::FleetPolicies) && wanted.run.is_some();
-    let settings = release_choice::record_choice(ledger, name, &wanted);
+    let keeps_on_failure = ledger.has(Feature::FleetPolicies) && rollout_request.run.is_some();
+    let settings = release_choice::record_choice(ledger, name, &rollout_request);
     let avoided = settings
         .avoids
         .map(|rollout| ReasonCode::LastGoodSettings { rollout }.into());
-    let known = ledger.fleets.get(name);
-    let replica = known.and_then(|fleet| ledger.replica_wait(&fleet.spec, &wanted.version));
-    let hooks = known.map(|fleet| ledger.hooks_for(fleet, &wanted, &settings));
+    let fleet_record = ledger.fleets.get(name);
+    let replica =
+        fleet_record.and_then(|fleet| ledger.replica_wait(&fleet.spec, &rollout_request.version));
+    let hooks = fleet_record.map(|fleet| ledger.hooks_for(fleet, &rollout_request, &settings));
     let fleet = ledger
         .fleets
         .get_mut(name)
         .expect("the caller found the fleet");
-    let terms = fleet.terms_for(&wanted);
+    let terms = fleet.terms_for(&rollout_request);
     let replaces_strategy =
-        ![&terms.strategy, &RolloutStrategy::default()].contains(&&wanted.strategy);
-    let replaces_action = ![terms.on_failure, OnFailure::default()].contains(&wanted.on_failure);
+        ![&terms.strategy, &RolloutStrategy::default()].contains(&&rollout_request.strategy);
+    let replaces_action =
+        ![terms.on_failure, OnFailure::default()].contains(&rollout_request.on_failure);
     fleet.generation += 1;
     // Other settings leave the version with the run that brought it.
     let previous = fleet
         .target
         .as_ref()
-        .filter(|_| wanted.settings.is_change());
+        .filter(|_| rollout_request.settings.is_change());
     fleet.target = Some(FleetTarget {
-        version: wanted.version.clone(),
-        run: previous.map_or(wanted.run, |target| target.run),
+        version: rollout_request.version.clone(),
+        run: previous.map_or(rollout_request.run, |target| target.run),
     });
     fleet.active = Some(id);
     fleet.strategy = terms.strategy.clone();
     if keeps_on_failure {
-        fleet.on_failure = wanted.on_failure;
+        fleet.on_failure = rollout_request.on_failure;
     }
     if remembers {
-        fleet.gates.clone_from(&wanted.gates);
+        fleet.gates.clone_from(&rollout_request.gates);
     }
     fleet.changed = cx.seq;
-    let back = wanted.run.is_none() && fleet.is_way_back(&wanted.version, &settings, cx.now);
+    let back = rollout_request.run.is_none()
+        && fleet.is_way_back(&rollout_request.version, &settings, cx.now);
     let rollout = Rollout {
         id,
         fleet: name.clone(),
         team: fleet.spec.team.clone(),
-        run: wanted.run,
+        run: rollout_request.run,
         from: fleet.good.clone(),
-        to: wanted.version,
+        to: rollout_request.version,
         generation: fleet.generation,
         strategy: terms.strategy,
         gates: terms.gates,
@@ -400,7 +403,7 @@ pub(super) fn begin(
         phase: RolloutPhase::Planned,
         batches: Vec::new(),
         before: BTreeMap::new(),
-        requested_by: wanted.requested_by,
+        requested_by: rollout_request.requested_by,
         began_at: cx.now,
         ended_at: None,
         reason: None,
@@ -421,7 +424,10 @@ pub(super) fn begin(
             ..RolloutHooks::default()
         },
     };
-    if let Some(run) = wanted.run.and_then(|run| ledger.runs.get_mut(&run)) {
+    if let Some(run) = rollout_request
+        .run
+        .and_then(|run| ledger.runs.get_mut(&run))
+    {
         run.rollouts.push(id);
         run.changed = cx.seq;
         if let Some(stage) = run.stage_of(name) {
@@ -528,17 +534,18 @@ pub(super) fn begin_manual(
                 "fleet `{name}` has no earlier good version to go back to"
             ))
         })?;
-    let known = ledger
-        .versions
-        .get(&version)
-        .ok_or_else(|| CommandRejection::NotFound {
-            kind: "image version".into(),
-            name: version.to_string(),
-        })?;
-    if known.team != fleet.spec.team {
+    let version_record =
+        ledger
+            .versions
+            .get(&version)
+            .ok_or_else(|| CommandRejection::NotFound {
+                kind: "image version".into(),
+                name: version.to_string(),
+            })?;
+    if version_record.team != fleet.spec.team {
         return Err(CommandRejection::Forbidden(format!(
             "{version} belongs to {}",
-            ledger.other_team(&known.team)
+            ledger.other_team(&version_record.team)
         )));
     }
     let active = fleet.active;
@@ -565,18 +572,18 @@ pub(super) fn begin_manual(
         rollback::check_target(active, &version)?;
     }
     let fleet = ledger.fleets.get(name).expect("found above");
-    let mut wanted = match who.kind {
+    let mut rollout_request = match who.kind {
         // The leader repairs drift, which must bring the good release.
         PrincipalKind::Farm => fleet.manual_request(version.clone(), &who.name),
         _ => ledger.user_request(fleet, version.clone(), &who.name, rollback, by_hand.again),
     };
-    ledger.choose_settings(fleet, &wanted)?;
-    ledger.check_commands(fleet, &wanted)?;
+    ledger.choose_settings(fleet, &rollout_request)?;
+    ledger.check_commands(fleet, &rollout_request)?;
     if let Some(reason) = &by_hand.override_reason {
-        wanted.overridden = Some(check_override(ledger, cx, who, fleet, reason)?);
+        rollout_request.overridden = Some(check_override(ledger, cx, who, fleet, reason)?);
     }
     // A user expects a rollout or an error, so this request is never queued.
-    match ledger.policy_verdict(fleet, &wanted, cx.now) {
+    match ledger.policy_verdict(fleet, &rollout_request, cx.now) {
         PolicyVerdict::Admit => {}
         PolicyVerdict::Wait(PolicyWait { objection, .. }) | PolicyVerdict::Refuse(objection) => {
             return Err(CommandRejection::Policy(Box::new(objection)));
@@ -589,18 +596,18 @@ pub(super) fn begin_manual(
         let fleet = ledger.fleets.get_mut(name).expect("found above");
         fleet.barred.remove(&version);
     }
-    let mut begun = request(ledger, cx, name, wanted)?;
+    let mut rollout_id = request(ledger, cx, name, rollout_request)?;
     if let Some(id) = active {
         rollback::supersede(ledger, cx, id, &reason);
-        begun = ledger.fleets.get(name).and_then(|fleet| fleet.active);
+        rollout_id = ledger.fleets.get(name).and_then(|fleet| fleet.active);
     }
-    if let Some(id) = begun.filter(|_| interrupts) {
+    if let Some(id) = rollout_id.filter(|_| interrupts) {
         rollback::mark(ledger, id, reason);
     }
-    if let Some(rollout) = begun.and_then(|id| ledger.rollouts.get_mut(&id)) {
+    if let Some(rollout) = rollout_id.and_then(|id| ledger.rollouts.get_mut(&id)) {
         rollout.rollback = rollback;
     }
-    Ok(CommandReply::Rollout(begun))
+    Ok(CommandReply::Rollout(rollout_id))
 }
 
 impl Ledger {

@@ -267,11 +267,11 @@ pub(super) fn submit_to(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     who: &Principal,
-    asked: SubmitRun,
+    submission: SubmitRun,
     worker: WorkerName,
     incarnation: u64,
 ) -> Result<CommandReply, CommandRejection> {
-    let answer = submit(ledger, cx, who, asked)?;
+    let answer = submit(ledger, cx, who, submission)?;
     let first = TaskId {
         seq: cx.seq,
         ordinal: 0,

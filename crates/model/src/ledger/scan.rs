@@ -194,12 +194,12 @@ impl Ledger {
             .filter(|(name, _)| name.len() <= BRANCH_BYTES_MAX && spec.watches(name))
             .enumerate()
             .map(|(position, (name, commit))| {
-                let known = self.refs.get(&(spec.name.clone(), name.clone()));
+                let ref_state = self.refs.get(&(spec.name.clone(), name.clone()));
                 WatchedBranch {
                     name,
                     commit,
                     position,
-                    known: known.map(|known| &known.commit),
+                    known: ref_state.map(|ref_state| &ref_state.commit),
                     is_default: default == Some(name.as_str()),
                 }
             })
@@ -210,8 +210,8 @@ impl Ledger {
 
     /// Branches that the ledger knows and the remote does not have.
     fn deleted_branches(&self, name: &RepositoryName, scan: &BranchScan) -> BTreeSet<String> {
-        let known = self.refs.keys().filter(|(of, _)| of == name);
-        known
+        let known_refs = self.refs.keys().filter(|(of, _)| of == name);
+        known_refs
             .map(|(_, branch)| branch)
             .filter(|branch| scan.only.as_ref().is_none_or(|only| only == *branch))
             .filter(|branch| !scan.refs.contains_key(*branch))

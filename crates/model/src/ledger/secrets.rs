@@ -82,7 +82,9 @@ impl SecretRecord {
     fn lists_pipeline_of(&self, run: &Run) -> bool {
         let qualified = qualified_pipeline(run);
         let name = run.pipeline.as_ref().map(|pipeline| pipeline.name.as_str());
-        let is_listed = |listed: &String| *listed == qualified || Some(listed.as_str()) == name;
+        let is_listed = |pipeline_entry: &String| {
+            *pipeline_entry == qualified || Some(pipeline_entry.as_str()) == name
+        };
         self.pipelines.is_empty() || self.pipelines.iter().any(is_listed)
     }
 }
@@ -147,19 +149,19 @@ pub(super) fn set(
     // Only a user who deletes a secret and sets it again starts without limits.
     let is_fresh_start =
         who.kind == PrincipalKind::User && deleted.is_some_and(|deleted| !deleted.withdrawn);
-    let kept = last.filter(|_| !is_fresh_start);
+    let previous_secret = last.filter(|_| !is_fresh_start);
     let record = SecretRecord {
         version: previous + 1,
         set_at: cx.now,
         set_by: who.name.clone(),
         branches: branches
-            .or_else(|| kept.map(|kept| kept.branches.clone()))
+            .or_else(|| previous_secret.map(|previous_secret| previous_secret.branches.clone()))
             .unwrap_or_default(),
         pipelines: pipelines
-            .or_else(|| kept.map(|kept| kept.pipelines.clone()))
+            .or_else(|| previous_secret.map(|previous_secret| previous_secret.pipelines.clone()))
             .unwrap_or_default(),
         pull_requests: pull_requests
-            .or_else(|| kept.map(|kept| kept.pull_requests))
+            .or_else(|| previous_secret.map(|previous_secret| previous_secret.pull_requests))
             .unwrap_or_default(),
         vault: before.and_then(|before| before.vault.clone()),
         expires_at: None,
@@ -252,8 +254,8 @@ impl Ledger {
         if self.is_misplaced(assignment.token) {
             return BTreeSet::new();
         }
-        let named = assignment.work.named_secrets().into_iter();
-        let allowed = named.filter(|name| self.may_receive_secret(assignment, name));
+        let secret_names = assignment.work.named_secrets().into_iter();
+        let allowed = secret_names.filter(|name| self.may_receive_secret(assignment, name));
         allowed
             .map(|name| (assignment.team.clone(), name))
             .collect()

@@ -157,9 +157,16 @@ impl Ledger {
     }
 
     /// The key of a version that a team's pipeline names.
-    pub(super) fn key_of_input(&self, team: &TeamName, named: VersionRef) -> Option<VersionRef> {
-        let image = self.input_image(team, &named.image)?.name.clone();
-        Some(VersionRef { image, ..named })
+    pub(super) fn key_of_input(
+        &self,
+        team: &TeamName,
+        version_ref: VersionRef,
+    ) -> Option<VersionRef> {
+        let image = self.input_image(team, &version_ref.image)?.name.clone();
+        Some(VersionRef {
+            image,
+            ..version_ref
+        })
     }
 
     /// Whether a team may start to build on a version.
@@ -307,12 +314,12 @@ pub(super) fn change_audience(
     let absent = || not_found("image", image.as_str());
     let record = ledger.images.get(image).ok_or_else(absent)?;
     ledger.check_access_to(who, AccessVerb::Manage, &record.team, absent)?;
-    if let AudienceChange::Grant(named) | AudienceChange::Withdraw(named) = &change {
-        let mut teams = named.teams.iter();
+    if let AudienceChange::Grant(named_teams) | AudienceChange::Withdraw(named_teams) = &change {
+        let mut teams = named_teams.teams.iter();
         if let Some(unknown) = teams.find(|team| !ledger.teams.contains(*team)) {
             return Err(not_found("team", unknown.as_str()));
         }
-        if named.teams.contains(&record.team) {
+        if named_teams.teams.contains(&record.team) {
             return Err(CommandRejection::Forbidden(format!(
                 "team `{}` owns image `{image}`: name only other teams",
                 record.team

@@ -25,8 +25,9 @@ pub(super) fn next_in_chain(steps: &[StepRecord], number: usize) -> usize {
     let first = steps.iter().position(|step| step.stage.as_ref() == stage);
     let first = first.unwrap_or_default();
     let own = steps[first..].iter();
-    let done = own.take_while(|step| step.stage.as_ref() == stage && step.layer().is_some());
-    first + done.count()
+    let finished_steps =
+        own.take_while(|step| step.stage.as_ref() == stage && step.layer().is_some());
+    first + finished_steps.count()
 }
 
 /// A step that `number` follows and that is not finished.

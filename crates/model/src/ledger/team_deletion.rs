@@ -83,8 +83,8 @@ pub(super) fn forget(ledger: &mut Ledger, team: &TeamName) {
     );
     // The team's claims on images have gone.
     let moved = ledger.moved_objects.keys();
-    let gone = moved.filter(|(kind, key)| ledger.holder_of(*kind, key).is_none());
-    for key in gone.cloned().collect::<Vec<_>>() {
+    let stale_keys = moved.filter(|(kind, key)| ledger.holder_of(*kind, key).is_none());
+    for key in stale_keys.cloned().collect::<Vec<_>>() {
         ledger.moved_objects.remove(&key);
     }
 }

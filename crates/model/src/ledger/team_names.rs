@@ -192,13 +192,13 @@ impl Ledger {
         {
             return Ok(key);
         }
-        let found = self.lookup(kind, who, text);
-        if found == NameLookup::Missing
+        let lookup_result = self.lookup(kind, who, text);
+        if lookup_result == NameLookup::Missing
             && let Some(notice) = self.move_notice_for(kind, who, text)
         {
             return Err(CommandRejection::Forbidden(notice));
         }
-        match found {
+        match lookup_result {
             NameLookup::Found(key) => Ok(key),
             NameLookup::Choices(choices) => Err(CommandRejection::Ambiguous {
                 kind: kind.as_str().to_owned(),

@@ -151,11 +151,11 @@ pub(super) fn abandon(
     who: &Principal,
     version: &VersionRef,
 ) -> Option<Result<CommandReply, CommandRejection>> {
-    let found = ledger
+    let removal_task = ledger
         .pending_removals()
         .find(|one| one.removal.version == *version)
         .map(|one| (one.task.id, one.task.team.clone()));
-    let (id, team) = found?;
+    let (id, team) = removal_task?;
     if let Err(denied) = ledger.check_access(who, AccessVerb::Manage, Some(&team)) {
         return Some(Err(denied));
     }

@@ -39,8 +39,8 @@ impl Ledger {
             .repairs
             .iter()
             .filter_map(|task| Some(&self.tasks.get(task)?.kind.batch()?.instances));
-        let held = fleet.holdovers.iter().map(|holdover| &holdover.instances);
-        repairs.chain(held).flatten().cloned().collect()
+        let held_instances = fleet.holdovers.iter().map(|holdover| &holdover.instances);
+        repairs.chain(held_instances).flatten().cloned().collect()
     }
 }
 
@@ -71,14 +71,14 @@ pub(super) fn release(
     cx: &ApplyContext,
     token: LeaseToken,
 ) -> Result<CommandReply, CommandRejection> {
-    let held = |fleet: &FleetRecord| {
+    let has_holdover = |fleet: &FleetRecord| {
         fleet
             .holdovers
             .iter()
             .any(|holdover| holdover.token == token)
     };
-    let found = ledger.fleets.iter().find(|(_, fleet)| held(fleet));
-    let name = found.map(|(name, _)| name.clone());
+    let fleet_entry = ledger.fleets.iter().find(|(_, fleet)| has_holdover(fleet));
+    let name = fleet_entry.map(|(name, _)| name.clone());
     let name = name.ok_or(CommandRejection::StaleToken { token })?;
     let fleet = ledger.fleets.get_mut(&name).expect("found above");
     fleet.holdovers.retain(|holdover| holdover.token != token);

@@ -145,7 +145,7 @@ impl Ledger {
     /// [`ForeignPosition`], for the client that tried to resume from there.
     pub fn check_position(&self, position: Seq) -> Result<(), ForeignPosition> {
         let farm = self.farm();
-        let kept = farm.eras.last().map(|era| era.last).unwrap_or_default();
+        let kept_seq = farm.eras.last().map(|era| era.last).unwrap_or_default();
         if position > farm.seq {
             return Err(ForeignPosition::NotYet {
                 position,
@@ -158,7 +158,7 @@ impl Ledger {
         }
         Err(ForeignPosition::AnotherEpoch {
             position,
-            kept,
+            kept: kept_seq,
             begun: farm.begun,
         })
     }
@@ -170,9 +170,10 @@ impl Ledger {
     /// If the epoch is not higher than the current one.
     pub fn begin_epoch(&mut self, epoch: u64) {
         let farm = farm_record_mut(self);
-        let begun = Seq::epoch_start(epoch).expect("the second of a restore fits into an epoch");
+        let first_seq =
+            Seq::epoch_start(epoch).expect("the second of a restore fits into an epoch");
         assert!(
-            begun > farm.seq,
+            first_seq > farm.seq,
             "epoch {epoch} does not come after {}",
             farm.seq
         );
@@ -180,8 +181,8 @@ impl Ledger {
             first: farm.begun,
             last: farm.seq,
         });
-        farm.begun = begun;
-        farm.seq = begun;
+        farm.begun = first_seq;
+        farm.seq = first_seq;
         self.abandon_migration();
     }
 }
@@ -218,14 +219,14 @@ pub(super) fn raise(ledger: &mut Ledger, to: u32) -> Result<CommandReply, Comman
 pub(super) fn hold(
     ledger: &mut Ledger,
     who: &Principal,
-    held: bool,
+    is_held: bool,
 ) -> Result<CommandReply, CommandRejection> {
     ledger.check_access(who, AccessVerb::Manage, None)?;
     let farm = farm_record_mut(ledger);
-    if farm.version_held == held {
+    if farm.version_held == is_held {
         return Ok(CommandReply::Unchanged);
     }
-    farm.version_held = held;
+    farm.version_held = is_held;
     Ok(CommandReply::Done)
 }
 

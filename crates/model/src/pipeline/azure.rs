@@ -316,7 +316,7 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     let secure_boot = vm.trusted_launch() == Some(true) && vm.secure_boot_enabled != Some(false);
     let unsigned =
         bake.disk.boot == BootChain::Unified && matches!(bake.from, BaseImage::Distribution { .. });
-    let mut found = violated([
+    let mut violations = violated([
         (
             vm.os_disk.placement.is_some(),
             "an ephemeral OS disk has no snapshots, which a bake needs",
@@ -343,17 +343,17 @@ fn option_violations(bake: &BakeSpec, publish: &PublishSpec) -> Vec<RuleViolatio
     for region in &publish.regions {
         if encrypted && !sets.contains_key(region.as_str()) {
             let fix = "add the region to `publish.azure.diskEncryptionSets`";
-            found.push((format!("{region} has no disk encryption set"), fix));
+            violations.push((format!("{region} has no disk encryption set"), fix));
         }
         if uses_azure {
-            found.extend(definition_name(publish.image.as_str(), region.as_str()));
+            violations.extend(definition_name(publish.image.as_str(), region.as_str()));
         }
     }
     for region in sets.keys() {
         if !publish.regions.iter().any(|known| known.as_str() == region) {
             let problem = format!("`publish.azure.diskEncryptionSets` names the region {region}");
-            found.push((problem, "remove it, or add it to `publish.regions`"));
+            violations.push((problem, "remove it, or add it to `publish.regions`"));
         }
     }
-    found
+    violations
 }

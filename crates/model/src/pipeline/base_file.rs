@@ -109,8 +109,9 @@ impl FileLocationKeys {
         let Some(url) = self.url.take() else {
             return self.path.map(FilePlace::Path);
         };
-        let given = |function| Some(Checksum::Digits(function, self.digits(function).take()?));
-        let digits = HashFunction::ALL.into_iter().find_map(given);
+        let take_checksum =
+            |function| Some(Checksum::Digits(function, self.digits(function).take()?));
+        let digits = HashFunction::ALL.into_iter().find_map(take_checksum);
         let checksum = self.sums.map(Checksum::List).or(digits)?;
         Some(FilePlace::Url { url, checksum })
     }
@@ -127,8 +128,8 @@ impl FileLocationKeys {
 
 fn check_checksums(reader: &mut DocumentReader, node: &YamlNode, location: Option<&str>) {
     let keys = std::iter::once("sums").chain(HashFunction::ALL.map(HashFunction::as_str));
-    let mut given = keys.filter(|key| node.get(key).is_some());
-    let message = match (location, given.next(), given.next()) {
+    let mut present_keys = keys.filter(|key| node.get(key).is_some());
+    let message = match (location, present_keys.next(), present_keys.next()) {
         (Some("url"), None, _) => return report_missing_checksum(reader, node),
         (Some("url"), _, Some(key)) => {
             format!("`{key}` is a second checksum: give only one")

@@ -19,8 +19,8 @@ impl Checksum {
     /// Parses a hexadecimal digest. Its length determines the function.
     pub fn of(digits: &str) -> Option<Checksum> {
         let is_hex = digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let made = |function: &HashFunction| function.digits() == digits.len();
-        let function = HashFunction::ALL.into_iter().find(made)?;
+        let has_same_length = |function: &HashFunction| function.digits() == digits.len();
+        let function = HashFunction::ALL.into_iter().find(has_same_length)?;
         is_hex.then(|| Checksum::Digits(function, digits.to_ascii_lowercase()))
     }
 
@@ -29,9 +29,9 @@ impl Checksum {
     pub fn in_list(list: &str, url: &str) -> Option<Checksum> {
         let last = |path: &str| path.rsplit('/').next().unwrap_or(path).to_owned();
         let path = url.split(['?', '#']).next().unwrap_or(url);
-        let wanted = last(path);
+        let file_name = last(path);
         let mut lines = list.lines().map(str::trim).filter(|line| !line.is_empty());
-        let said = |line: &str| {
+        let parse_line = |line: &str| {
             let (name, digits) = match line.split_once(" = ") {
                 Some((tagged, digits)) => {
                     let (_, name) = tagged.split_once('(')?;
@@ -42,16 +42,20 @@ impl Checksum {
                     (name.trim_start().trim_start_matches('*'), digits)
                 }
             };
-            (last(name) == wanted).then(|| Checksum::of(digits))?
+            (last(name) == file_name).then(|| Checksum::of(digits))?
         };
-        let strength = |found: &Checksum| match found {
+        let strength = |checksum: &Checksum| match checksum {
             Checksum::Digits(function, _) => Some(*function),
             Checksum::List(_) => None,
         };
         // Search in reverse, so that the first line wins a tie.
-        let found = lines.clone().rev().filter_map(said).max_by_key(strength);
+        let checksum = lines
+            .clone()
+            .rev()
+            .filter_map(parse_line)
+            .max_by_key(strength);
         let alone = || Checksum::of(lines.next()?).filter(|_| lines.next().is_none());
-        found.or_else(alone)
+        checksum.or_else(alone)
     }
 
     /// Returns the digest, if it is known.

@@ -125,19 +125,20 @@ pub fn read_value(name: &str, kind: InputKind, text: &str) -> Result<InputValue,
 /// All problems with the given values are returned together.
 pub fn resolve(
     pipeline: &Pipeline,
-    given: &BTreeMap<String, String>,
+    input_values: &BTreeMap<String, String>,
 ) -> Result<Pipeline, Vec<InputError>> {
     let mut errors = Vec::new();
     let mut values: BTreeMap<&str, String> = BTreeMap::new();
-    for (name, text) in given {
+    for (name, text) in input_values {
         match pipeline.inputs.get(name) {
             Some(input) => match read_value(name, input.kind, text) {
                 Ok(value) => drop(values.insert(name, value.to_string())),
                 Err(error) => errors.push(error),
             },
             None => {
-                let known = pipeline.inputs.keys().map(String::as_str);
-                let nearest = crate::document::suggest::nearest(name, known).map(str::to_owned);
+                let input_names = pipeline.inputs.keys().map(String::as_str);
+                let nearest =
+                    crate::document::suggest::nearest(name, input_names).map(str::to_owned);
                 errors.push(InputError::Unknown {
                     name: name.clone(),
                     nearest,
@@ -146,7 +147,7 @@ pub fn resolve(
         }
     }
     for (name, input) in &pipeline.inputs {
-        if given.contains_key(name) {
+        if input_values.contains_key(name) {
             continue;
         }
         match (&input.default, input.required) {
@@ -174,11 +175,11 @@ pub fn resolve(
         if !mentions(text) {
             return;
         }
-        let judged = fill(text, &values).and_then(|filled| match rule.validate(&filled) {
+        let validation = fill(text, &values).and_then(|filled| match rule.validate(&filled) {
             Ok(()) => Ok(filled),
             Err(wrong) => Err(format!("`{}` {wrong}", shorten(&filled))),
         });
-        match judged {
+        match validation {
             Ok(filled) => *text = filled,
             Err(reason) => errors.push(InputError::Expression {
                 place: place.to_owned(),

@@ -61,7 +61,7 @@ impl RequestOptions {
 }
 
 fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
-    let (name, shown) = (key.text.to_ascii_lowercase(), shorten(&key.text));
+    let (name, short_name) = (key.text.to_ascii_lowercase(), shorten(&key.text));
     let is_token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     let (problem, hint) = if name.is_empty() || !name.bytes().all(is_token) {
         ("is not a header name", "write it as `X-Forwarded-Proto`")
@@ -72,13 +72,14 @@ fn check_header_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     } else {
         let is_login = name.ends_with("authorization") || name == "cookie";
         if is_login || looks_secret(&name.replace('-', "_")) {
-            let message = format!("everyone who can read this file sees the value of `{shown}`");
+            let message =
+                format!("everyone who can read this file sees the value of `{short_name}`");
             let hint = "use a credential that grants access only to this path";
             reader.warn(DiagnosticCode::Secret, key.place, message, hint);
         }
         return;
     };
-    let message = format!("`{shown}` {problem}");
+    let message = format!("`{short_name}` {problem}");
     reader.error_hint(DiagnosticCode::Text, key.place, message, hint);
 }
 

@@ -175,8 +175,8 @@ fn check_setup(
     };
     for name in &setup.before {
         if !app.commands.contains_key(name) {
-            let known = app.commands.keys().map(String::as_str);
-            let hint = match suggest::nearest(name, known) {
+            let command_names = app.commands.keys().map(String::as_str);
+            let hint = match suggest::nearest(name, command_names) {
                 Some(nearest) => format!("did you mean `{nearest}`?"),
                 None => "add it to `app.commands`".to_owned(),
             };

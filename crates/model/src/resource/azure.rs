@@ -215,7 +215,7 @@ fn option_violations(
     let uniform = azure.orchestration == OrchestrationMode::Uniform;
     let pool = azure.pool.as_deref().unwrap_or_default().to_lowercase();
     let disk_type = vm.os_disk.storage_account_type.as_deref();
-    let mut found = violated([
+    let mut violations = violated([
         (
             pool.contains("/applicationgateways/"),
             "`azure.pool` is a pool of an Application Gateway, not of a load balancer",
@@ -238,7 +238,7 @@ fn option_violations(
         ),
     ]);
     if options.logs.is_some() {
-        found.extend(log_violations(azure));
+        violations.extend(log_violations(azure));
     }
     let extensions = || options.extensions.iter();
     let handlers = extensions().map(|one| format!("{}.{}", one.publisher, one.kind));
@@ -255,7 +255,7 @@ fn option_violations(
             duplicate(options.pools().chain(&azure.pool)),
         ),
     ] {
-        found.extend(twice.map(|value| (format!("{what} `{value}` twice"), "remove one")));
+        violations.extend(twice.map(|value| (format!("{what} `{value}` twice"), "remove one")));
     }
     let own = vm.tags.len() + options.pools().count() + usize::from(options.logs.is_some());
     for set in sets.iter().filter(|_| own > 0) {
@@ -264,10 +264,10 @@ fn option_violations(
             let name = &set.name;
             let problem = format!("`{name}` needs {needed} tags; Azure allows {RESOURCE_TAGS_MAX}");
             let fix = "use fewer `azure.tags` or pools, or split a Uniform set";
-            found.push((problem, fix));
+            violations.push((problem, fix));
         }
     }
-    found
+    violations
 }
 
 /// The requirements of `azure.logs` that a fleet does not meet.

@@ -214,13 +214,14 @@ pub(super) fn check_health_port(
     let (Some(serve), Some(http)) = (serve, &health.http) else {
         return;
     };
-    let (written, served) = (http.port, serve.port);
-    if written != served {
+    let (health_port, served) = (http.port, serve.port);
+    if health_port != served {
         let keys = ["health", "http", "port"].into_iter();
         let place = keys
             .fold(node, |map, key| map.get(key).unwrap_or(map))
             .place;
-        let message = format!("the health check must use port {served} of `serve`, not {written}");
+        let message =
+            format!("the health check must use port {served} of `serve`, not {health_port}");
         let hint = format!("write `port: {served}`, and serve the check's path on that port");
         reader.warn(DiagnosticCode::NoEffect, place, message, hint);
     }

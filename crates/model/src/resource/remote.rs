@@ -80,12 +80,12 @@ pub(super) fn read_host_key(reader: &mut DocumentReader, node: &YamlNode) -> Opt
         word.starts_with("AAAA") && word.chars().all(is_base64)
     };
     let mut pairs = words.windows(2);
-    let found = pairs.find(|pair| is_type(pair[0]) && is_key(pair[1]));
-    if found.is_none() {
+    let key_pair = pairs.find(|pair| is_type(pair[0]) && is_key(pair[1]));
+    if key_pair.is_none() {
         // Do not echo the text: it may be a private key.
         let hint = "copy a line of `ssh-keyscan HOST`, such as `ssh-ed25519 AAAAC3Nz...`";
         let message = "this is not a public SSH host key";
         reader.error_hint(DiagnosticCode::Address, node.place, message, hint);
     }
-    found.map(|pair| pair.join(" "))
+    key_pair.map(|pair| pair.join(" "))
 }

@@ -71,8 +71,9 @@ fn read_cpu_target(reader: &mut DocumentReader, node: &YamlNode) -> Option<u32> 
     let percent = number.and_then(|number| number.parse::<u32>().ok());
     let percent = percent.filter(|percent| (1..100).contains(percent));
     if percent.is_none() {
-        let found = shorten(text);
-        let message = format!("a CPU target must be a percentage from 1% to 99%, found `{found}`");
+        let short_text = shorten(text);
+        let message =
+            format!("a CPU target must be a percentage from 1% to 99%, found `{short_text}`");
         let hint = "write `cpu: 60%`";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }

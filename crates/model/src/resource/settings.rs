@@ -129,8 +129,8 @@ const SETTING_VALUE: CustomFormat<SettingValue> = CustomFormat {
 fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingValue> {
     if let Some(text) = node.scalar() {
         if text.len() > VALUE_MAX {
-            let (most, found) = (VALUE_MAX >> 10, text.len());
-            let message = format!("a setting can have at most {most} KiB, found {found} bytes");
+            let (most, actual) = (VALUE_MAX >> 10, text.len());
+            let message = format!("a setting can have at most {most} KiB, found {actual} bytes");
             let hint = "put large files in the image";
             reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
             return None;
@@ -144,8 +144,8 @@ fn read_value(reader: &mut DocumentReader, node: &YamlNode) -> Option<SettingVal
         reader.leave();
         return name.map(SettingValue::Secret);
     }
-    let found = node.kind();
-    let message = format!("a setting must be a string or `{{ secret: NAME }}`, found {found}");
+    let actual = node.kind();
+    let message = format!("a setting must be a string or `{{ secret: NAME }}`, found {actual}");
     let hint = match node.is_null() {
         true => "write \"\" for an empty string, and put `null` and `~` in quotes",
         false => "put a string that begins with `{` or `[` in quotes",
@@ -253,8 +253,9 @@ fn read_services(reader: &mut DocumentReader, node: &YamlNode) -> Option<Vec<Str
         Some(name.to_owned())
     })?;
     if names.is_empty() || names.len() > SERVICES_MAX {
-        let found = names.len();
-        let message = format!("`services` must list 1 to {SERVICES_MAX} services, found {found}");
+        let service_count = names.len();
+        let message =
+            format!("`services` must list 1 to {SERVICES_MAX} services, found {service_count}");
         let hint = "omit `services` to run all of them";
         reader.error_hint(DiagnosticCode::OutOfRange, node.place, message, hint);
     }

@@ -43,12 +43,12 @@ pub struct GateChart {
 }
 
 /// A chart for each gate that measures instances, from the newest batch that has readings.
-pub fn gate_charts(rollout: &Rollout, seen: Option<&ObservedFleet>) -> Vec<GateChart> {
+pub fn gate_charts(rollout: &Rollout, observation: Option<&ObservedFleet>) -> Vec<GateChart> {
     let is_soaking = rollout.ended_at.is_none() && rollout.open_batch().is_some();
-    let live = seen.filter(|seen| is_soaking && saw_last_batch(seen, rollout));
+    let live = observation.filter(|observation| is_soaking && saw_last_batch(observation, rollout));
     let stored = rollout.batches.iter().rev();
     let stored = stored.filter(|batch| batch.kind != BatchKind::Rollback);
-    let live = live.map(|seen| &seen.readings).into_iter();
+    let live = live.map(|observation| &observation.readings).into_iter();
     let newest_first = live.chain(stored.map(|batch| &batch.readings));
     let gates = rollout.gates.iter().zip(0..);
     let measured = gates

@@ -11,7 +11,7 @@ use crate::ledger::FleetRecord;
 use crate::names::InstanceName;
 
 /// Returns one message per violated rule; empty for a valid plan.
-pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> Vec<String> {
+pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, observation: &ObservedFleet) -> Vec<String> {
     let mut wrong = Vec::new();
     let names: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
     let spares: BTreeSet<InstanceName> = spare_names(&fleet.spec, &fleet.strategy)
@@ -24,7 +24,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         };
     };
     let least = names.len() - fleet.strategy.max_unavailable.of(total) as usize;
-    let views: BTreeMap<&InstanceName, &InstanceView> = seen
+    let views: BTreeMap<&InstanceName, &InstanceView> = observation
         .instances
         .iter()
         .map(|view| (&view.name, view))
@@ -36,7 +36,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         .filter(|name| serves(name))
         .collect();
     let protected: BTreeSet<&InstanceName> = plan.protected.iter().map(|(name, _)| name).collect();
-    let mut done: BTreeSet<&InstanceName> = BTreeSet::new();
+    let mut replaced_instances: BTreeSet<&InstanceName> = BTreeSet::new();
     for (place, batch) in (1..).zip(&plan.batches) {
         let mut say = |what: String| wrong.push(format!("batch {place}: {what}"));
         if batch.instances.is_empty() {
@@ -62,7 +62,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         for name in &batch.instances {
             if matches!(batch.act, PlannedAction::Deploy | PlannedAction::Admit) {
                 serving.insert(name);
-                if names.contains(name) && !done.insert(name) {
+                if names.contains(name) && !replaced_instances.insert(name) {
                     say(format!("{name} is replaced again"));
                 }
             }
@@ -73,7 +73,7 @@ pub fn check(plan: &RolloutPlan, fleet: &FleetRecord, seen: &ObservedFleet) -> V
         view.is_some_and(|view| view.available() && fleet.runs(view, &plan.to))
     };
     for name in &names {
-        let there = done.contains(name) || runs(name) || protected.contains(name);
+        let there = replaced_instances.contains(name) || runs(name) || protected.contains(name);
         if !there {
             wrong.push(format!("{name} does not get {}", plan.to));
         }

@@ -57,13 +57,13 @@ pub fn compare(old: SampleCounts, new: SampleCounts, floor: f64) -> CanaryCompar
     let variance = |rate: f64, requests: f64| rate * (1.0 - rate) / requests;
     let spread = variance(equal, old.requests) + variance(equal, new.requests);
     let doubled = variance(base, old.requests) + variance(2.0 * base, new.requests);
-    let known = base * base / doubled / (POWER * POWER);
+    let sample_sufficiency = base * base / doubled / (POWER * POWER);
     let difference = (new.rate() - old.rate()) / spread.sqrt();
-    if difference * known.min(1.0).sqrt() >= LIMIT {
+    if difference * sample_sufficiency.min(1.0).sqrt() >= LIMIT {
         return CanaryComparison::Worse;
     }
-    match known >= 1.0 {
+    match sample_sufficiency >= 1.0 {
         true => CanaryComparison::Same,
-        false => CanaryComparison::Unknown(known),
+        false => CanaryComparison::Unknown(sample_sufficiency),
     }
 }

@@ -106,14 +106,14 @@ impl RolloutPlan {
 /// A one-sentence reason why the plan cannot complete.
 pub fn forecast(
     fleet: &FleetRecord,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     to: &ReleaseRef,
     back: bool,
 ) -> Result<RolloutPlan, String> {
     let input = SelectionInput {
         fleet: &fleet.spec,
         strategy: &fleet.strategy,
-        seen,
+        seen: observation,
         releases: &fleet.releases,
         wanted: to,
         rollout: None,
@@ -140,7 +140,11 @@ pub fn forecast(
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Ok(plan);
     };
-    let exist: BTreeSet<&InstanceName> = seen.instances.iter().map(|view| &view.name).collect();
+    let exist: BTreeSet<&InstanceName> = observation
+        .instances
+        .iter()
+        .map(|view| &view.name)
+        .collect();
     let per_batch =
         fleet.strategy.healthy_deadline.duration() + fleet.spec.drain.timeout.duration();
     let measured = fleet.gates.iter().filter_map(measuring_time).max();

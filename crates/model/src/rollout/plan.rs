@@ -196,7 +196,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
     if let Some(reason) = blocking_reason(situation, rollout).or_else(|| running_hook(situation)) {
         return repair_during_rollout(situation, rollout, &[]).unwrap_or_else(|| wait(reason));
     }
-    let Some(wanted) = rollout.wanted_release() else {
+    let Some(target_release) = rollout.wanted_release() else {
         return wait("there is no version to roll back to");
     };
     if let Some(decision) = hold_back(rollout, situation.seen, situation.now) {
@@ -225,7 +225,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         strategy: &rollout.strategy,
         seen: situation.seen,
         releases: &situation.fleet.releases,
-        wanted: &wanted,
+        wanted: &target_release,
         rollout: Some(rollout),
         in_repair: situation.in_repair,
         haste: rollout.phase == RolloutPhase::RollingBack || rollout.skips_waits(),
@@ -281,7 +281,7 @@ fn plan_rollout(situation: &PlannerInput<'_>, rollout: &Rollout) -> PlannerDecis
         instances,
         action: match choice.act {
             PlannedAction::Deploy | PlannedAction::Prepare | PlannedAction::Admit => {
-                BatchAction::Deploy(wanted.version.clone())
+                BatchAction::Deploy(target_release.version.clone())
             }
             PlannedAction::Hold => BatchAction::Hold,
         },
@@ -328,11 +328,14 @@ fn wait_for_replica(
     let last = rollout.batches.last();
     let failed = last.filter(|batch| matches!(batch.phase, BatchPhase::Failed { .. }));
     if let (Some(failed), Some(good)) = (failed, &situation.fleet.good) {
-        let is_stranded = |seen: &InstanceView| {
-            let is_down = matches!(seen.state, InstanceState::Stopped | InstanceState::Failed);
+        let is_stranded = |instance_view: &InstanceView| {
+            let is_down = matches!(
+                instance_view.state,
+                InstanceState::Stopped | InstanceState::Failed
+            );
             let is_standby = rollout.strategy.blue_green;
-            (is_down && seen.version.as_ref() == Some(&rollout.to))
-                || (is_left_drained(seen, good) && !is_standby)
+            (is_down && instance_view.version.as_ref() == Some(&rollout.to))
+                || (is_left_drained(instance_view, good) && !is_standby)
         };
         let stranded: Vec<InstanceName> = instance_names(&situation.fleet.spec)
             .filter(|name| failed.instances.contains(name) && !situation.in_repair.contains(name))
@@ -348,12 +351,12 @@ fn wait_for_replica(
 
 /// Whether the observation started after the last batch ended. An older one may show an instance
 /// mid-replacement, or as serving although an interrupted batch left it drained.
-pub(super) fn saw_last_batch(seen: &ObservedFleet, rollout: &Rollout) -> bool {
-    let looked = |(id, batch): (RolloutId, u32)| {
+pub(super) fn saw_last_batch(observation: &ObservedFleet, rollout: &Rollout) -> bool {
+    let is_last_batch = |(id, batch): (RolloutId, u32)| {
         id == rollout.id
             && usize::try_from(batch).is_ok_and(|batch| batch + 1 == rollout.batches.len())
     };
-    seen.probed.is_some_and(looked)
+    observation.probed.is_some_and(is_last_batch)
 }
 
 /// Checks whether user actions or windows block the next batch. Nothing blocks a rollback.
@@ -385,9 +388,9 @@ fn wait_for_batch(
 }
 
 /// Whether an instance is healthy and up to date but out of rotation.
-fn is_left_drained(seen: &InstanceView, good: &VersionRef) -> bool {
-    let well = seen.state == InstanceState::Running && seen.healthy;
-    well && !seen.in_rotation && seen.version.as_ref() == Some(good)
+fn is_left_drained(instance_view: &InstanceView, good: &VersionRef) -> bool {
+    let well = instance_view.state == InstanceState::Running && instance_view.healthy;
+    well && !instance_view.in_rotation && instance_view.version.as_ref() == Some(good)
 }
 
 fn evaluate_batch(
@@ -396,7 +399,7 @@ fn evaluate_batch(
     since: Timestamp,
 ) -> PlannerDecision {
     let place = rollout.batches.len() - 1;
-    let judged = rollout.evaluated_instances(place);
+    let evaluated_names = rollout.evaluated_instances(place);
     let place = u32::try_from(place).unwrap_or(u32::MAX);
     let batch = rollout
         .batches
@@ -433,14 +436,14 @@ fn evaluate_batch(
         }
     };
     let starting = |reading: &GateReading| {
-        let asked = reading.instance.as_ref();
-        let asked = asked.and_then(|name| situation.seen.instance(name));
-        asked.is_some_and(|seen| seen.state == InstanceState::Creating)
+        let gate_instance = reading.instance.as_ref();
+        let gate_instance = gate_instance.and_then(|name| situation.seen.instance(name));
+        gate_instance.is_some_and(|seen| seen.state == InstanceState::Creating)
     };
     // A crash comes before the gates that it fails, because it names the cause.
     let mut unknown_services = None;
     if batch.kind != BatchKind::Rollback && !promoted {
-        let views = judged
+        let views = evaluated_names
             .iter()
             .filter_map(|name| situation.seen.instance(name));
         for found in views.filter_map(|view| judge_services(view, since)) {
@@ -456,7 +459,7 @@ fn evaluate_batch(
     {
         return verdict(false, format!("gate shut: {}", shut.measured));
     }
-    for name in judged {
+    for name in evaluated_names {
         match situation.seen.instance(name) {
             None => return verdict(false, format!("instance {name} is gone")),
             Some(seen) if seen.version.as_ref() != Some(&batch.version) => {
@@ -496,7 +499,8 @@ fn evaluate_batch(
             until: Some(end),
         };
     }
-    let pending = unknown_services.or_else(|| pending_gate(rollout, judged.len(), &readings));
+    let pending =
+        unknown_services.or_else(|| pending_gate(rollout, evaluated_names.len(), &readings));
     let Some(reason) = pending else {
         return verdict(true, "healthy through the soak, all gates passed".into());
     };
@@ -546,8 +550,8 @@ fn lost_instances<'a>(
         None => Some(BatchAction::Deploy(good.clone())),
         Some(seen) if matches!(seen.state, InstanceState::Stopped | InstanceState::Failed) => {
             let to = situation.rollout.map(Rollout::new_release);
-            let mut wanted = situation.fleet.good_release().into_iter().chain(to);
-            match wanted.any(|release| situation.fleet.runs(seen, &release)) {
+            let mut target_releases = situation.fleet.good_release().into_iter().chain(to);
+            match target_releases.any(|release| situation.fleet.runs(seen, &release)) {
                 true => Some(BatchAction::Restart),
                 false => Some(BatchAction::Deploy(good.clone())),
             }
@@ -577,9 +581,10 @@ fn repair_during_rollout(
         // An unhealthy instance of the new version is the rollout's business, and evidence if it
         // has paused. A replacement would also end the standby of a blue-green switch.
         let release = situation.fleet.releases.good.of(good);
-        let is_eligible = |seen: &InstanceView| {
-            let is_old = situation.fleet.runs(seen, &release) && !rollout.strategy.blue_green;
-            (is_old || rollout.is_restart()) && !batch.contains(&seen.name)
+        let is_eligible = |instance_view: &InstanceView| {
+            let is_old =
+                situation.fleet.runs(instance_view, &release) && !rollout.strategy.blue_green;
+            (is_old || rollout.is_restart()) && !batch.contains(&instance_view.name)
         };
         let decision = replace_unhealthy(situation, good, is_eligible);
         return decision.filter(|decision| matches!(decision, PlannerDecision::Begin(_)));
@@ -599,10 +604,17 @@ fn create_added_instances(
     let until = situation.fleet.scaling.grew_at()? + limit.unwrap_or(PROGRESS_DEADLINE).duration();
     let is_due = situation.now < until && !situation.revoked;
     let good = situation.fleet.good.as_ref().filter(|_| is_due)?;
-    let seen = situation.seen.instances.iter().map(|seen| &seen.name);
-    let known: std::collections::BTreeSet<_> = seen.chain(situation.in_repair).collect();
+    let observed_instances = situation
+        .seen
+        .instances
+        .iter()
+        .map(|observed_instances| &observed_instances.name);
+    let known_instances: std::collections::BTreeSet<_> =
+        observed_instances.chain(situation.in_repair).collect();
     let names = instance_names(&situation.fleet.spec);
-    let missing: Vec<InstanceName> = names.filter(|name| !known.contains(name)).collect();
+    let missing: Vec<InstanceName> = names
+        .filter(|name| !known_instances.contains(name))
+        .collect();
     (!missing.is_empty() && rollout.phase != RolloutPhase::RollingBack)
         .then(|| repair(situation, missing, BatchAction::Deploy(good.clone())))
 }
@@ -661,8 +673,8 @@ fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<
     let drained = instance_names(&fleet.spec)
         .filter(|name| !situation.in_repair.contains(name))
         .filter(|name| {
-            let seen = situation.seen.instance(name);
-            seen.is_some_and(|seen| is_left_drained(seen, good))
+            let instance_view = situation.seen.instance(name);
+            instance_view.is_some_and(|instance_view| is_left_drained(instance_view, good))
         })
         .map(|name| (name, BatchAction::Deploy(good.clone())));
     let broken: Vec<(InstanceName, BatchAction)> =
@@ -682,12 +694,13 @@ fn restore_instances(situation: &PlannerInput<'_>, good: &VersionRef) -> Option<
 fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> PlannerDecision {
     let fleet = situation.fleet;
     let foreign = |name: &InstanceName| {
-        let seen = situation.seen.instance(name);
-        let other = |seen: &InstanceView| {
-            let runs = seen.state == InstanceState::Running && seen.protected.is_none();
-            runs && fleet.has_drifted(seen)
+        let instance_view = situation.seen.instance(name);
+        let other = |instance_view: &InstanceView| {
+            let runs =
+                instance_view.state == InstanceState::Running && instance_view.protected.is_none();
+            runs && fleet.has_drifted(instance_view)
         };
-        seen.is_some_and(other) && !situation.in_repair.contains(name)
+        instance_view.is_some_and(other) && !situation.in_repair.contains(name)
     };
     let mut foreign: Vec<InstanceName> = instance_names(&fleet.spec)
         .filter(|name| foreign(name))
@@ -707,20 +720,20 @@ fn plan_drift_repair(situation: &PlannerInput<'_>, good: &VersionRef) -> Planner
     }
     let names: Vec<String> = foreign.iter().map(ToString::to_string).collect();
     let release = fleet.releases.good.of(good);
-    let named = format!("{} does not run {release}", names.join(", "));
+    let message = format!("{} does not run {release}", names.join(", "));
     if situation.revoked {
-        return wait(format!("{named}, which is revoked: roll out another one"));
+        return wait(format!("{message}, which is revoked: roll out another one"));
     }
     if fleet.spec.drift == DriftPolicy::Report {
-        return wait(named);
+        return wait(message);
     }
     let out = unavailable(&fleet.spec, situation.seen);
     let beside = situation
         .in_repair
         .iter()
         .filter(|name| !out.contains(name));
-    let taken = out.len() + beside.count();
-    let free = (budget as usize).saturating_sub(taken);
+    let used_budget = out.len() + beside.count();
+    let free = (budget as usize).saturating_sub(used_budget);
     let size = fleet.strategy.batch.of(total).max(1) as usize;
     let (idle, serving): (Vec<_>, Vec<_>) = foreign.drain(..).partition(|name| out.contains(name));
     if budget == 0 && idle.is_empty() && situation.version_2 {
@@ -747,11 +760,16 @@ fn plan_removal(situation: &PlannerInput<'_>, least: u32) -> PlannerDecision {
     let own: std::collections::BTreeSet<InstanceName> =
         instance_names(&situation.fleet.spec).collect();
     // Instances that other work is deleting or replacing may still serve, but not for long.
-    let seen = situation.seen.instances.iter();
-    let seen = seen.filter(|seen| !situation.in_repair.contains(&seen.name));
-    let serve = seen.clone().filter(|seen| seen.available()).count();
+    let observed_instances = situation.seen.instances.iter();
+    let observed_instances = observed_instances
+        .filter(|observed_instances| !situation.in_repair.contains(&observed_instances.name));
+    let serve = observed_instances
+        .clone()
+        .filter(|observed_instances| observed_instances.available())
+        .count();
     let mut free = serve.saturating_sub(least as usize);
-    let extra = seen.filter(|seen| !own.contains(&seen.name));
+    let extra =
+        observed_instances.filter(|observed_instances| !own.contains(&observed_instances.name));
     let mut names = Vec::new();
     for extra in extra {
         if extra.available() {
@@ -785,9 +803,9 @@ fn repair_batch(
     let mut terms = BatchTerms::default();
     if let BatchAction::Deploy(good) = &action {
         let good = fleet.releases.good.of(good);
-        let named: std::collections::BTreeSet<&InstanceName> = instances.iter().collect();
+        let instance_names: std::collections::BTreeSet<&InstanceName> = instances.iter().collect();
         let is_outdated = |view: &&InstanceView| {
-            let is_free = named.contains(&view.name) && view.protected.is_none();
+            let is_free = instance_names.contains(&view.name) && view.protected.is_none();
             is_free && fleet.releases.has_other_settings(view, &good)
         };
         let outdated = situation.seen.instances.iter().filter(is_outdated);

@@ -17,11 +17,12 @@ use crate::resource::{FleetSpec, OrchestrationMode};
 pub fn shortage(
     fleet: &FleetSpec,
     strategy: &RolloutStrategy,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
 ) -> Option<String> {
-    let short = |room: &&RegionHeadroom| missing(fleet, strategy, seen, room) > room.instances;
-    let room = seen.room.iter().find(short)?;
-    let wanted = missing(fleet, strategy, seen, room);
+    let short =
+        |room: &&RegionHeadroom| missing(fleet, strategy, observation, room) > room.instances;
+    let room = observation.room.iter().find(short)?;
+    let extra_instances = missing(fleet, strategy, observation, room);
     let way_out = match (room.instances, strategy.max_unavailable.is_zero()) {
         _ if strategy.blue_green => "or remove `blueGreen`".to_owned(),
         (0, true) => "or write `maxUnavailable: 1` and no `maxSurge`".to_owned(),
@@ -29,14 +30,18 @@ pub fn shortage(
         (some, _) => format!("or write `maxSurge: {some}`"),
     };
     Some(format!(
-        "{wanted} extra instances are needed in {}, but the quota allows {}: {}; request a higher limit, {way_out}",
+        "{extra_instances} extra instances are needed in {}, but the quota allows {}: {}; request a higher limit, {way_out}",
         room.region, room.instances, room.limit
     ))
 }
 
 /// Warns of each region whose quota cannot hold both the old and the new VMs of a batch. Only
 /// Flexible sets on Azure have both at once.
-pub fn early_deletions(fleet: &FleetSpec, plan: &RolloutPlan, seen: &ObservedFleet) -> Vec<String> {
+pub fn early_deletions(
+    fleet: &FleetSpec,
+    plan: &RolloutPlan,
+    observation: &ObservedFleet,
+) -> Vec<String> {
     let azure = fleet.azure.as_deref();
     if azure.is_none_or(|azure| azure.orchestration != OrchestrationMode::Flexible) {
         return Vec::new();
@@ -46,7 +51,7 @@ pub fn early_deletions(fleet: &FleetSpec, plan: &RolloutPlan, seen: &ObservedFle
             let own = name.as_str().rsplit_once('-').map(|(set, _)| set);
             let set = fleet.sets.iter().find(|set| Some(set.name.as_str()) == own);
             set.is_some_and(|set| set.region.as_ref() == Some(&room.region))
-                && seen.instance(name).is_some()
+                && observation.instance(name).is_some()
         };
         let batches = plan.batches.iter();
         let most = batches
@@ -62,14 +67,14 @@ pub fn early_deletions(fleet: &FleetSpec, plan: &RolloutPlan, seen: &ObservedFle
             )
         })
     };
-    seen.room.iter().filter_map(warning).collect()
+    observation.room.iter().filter_map(warning).collect()
 }
 
 /// Surge instances that a region still needs.
 fn missing(
     fleet: &FleetSpec,
     strategy: &RolloutStrategy,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     room: &RegionHeadroom,
 ) -> u32 {
     let total = fleet.sets.iter().map(|set| set.count).sum();
@@ -78,6 +83,6 @@ fn missing(
     };
     let here = spares(fleet, strategy, total)
         .filter(|(set, _)| set.region.as_ref() == Some(&room.region))
-        .filter(|(_, name)| seen.instance(name).is_none());
+        .filter(|(_, name)| observation.instance(name).is_none());
     u32::try_from(here.count()).unwrap_or(u32::MAX)
 }

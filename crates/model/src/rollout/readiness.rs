@@ -13,8 +13,8 @@ use crate::units::TimeSpan;
 const EXAMINATION_WAIT: TimeSpan = TimeSpan::from_secs(30);
 
 /// The findings that stop a rollout, each with its fix. None if there are none.
-pub fn obstacles(seen: &ObservedFleet) -> Option<String> {
-    let blocking = seen.findings.iter().filter(|finding| finding.blocks);
+pub fn obstacles(observation: &ObservedFleet) -> Option<String> {
+    let blocking = observation.findings.iter().filter(|finding| finding.blocks);
     let texts: Vec<String> = blocking.map(ToString::to_string).collect();
     (!texts.is_empty()).then(|| texts.join("; "))
 }
@@ -26,14 +26,14 @@ fn is_subject(rollout: &Rollout) -> bool {
 }
 
 /// The findings that keep a rollout from beginning.
-pub(super) fn obstacles_of(rollout: &Rollout, seen: &ObservedFleet) -> Option<String> {
-    obstacles(seen).filter(|_| is_subject(rollout))
+pub(super) fn obstacles_of(rollout: &Rollout, observation: &ObservedFleet) -> Option<String> {
+    obstacles(observation).filter(|_| is_subject(rollout))
 }
 
 /// What to do instead of a rollout's first batch.
 pub(super) fn hold_back(
     rollout: &Rollout,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     now: Timestamp,
 ) -> Option<PlannerDecision> {
     if !is_subject(rollout) {
@@ -44,14 +44,14 @@ pub(super) fn hold_back(
         reason,
         until: Some(until),
     };
-    match obstacles(seen) {
+    match obstacles(observation) {
         Some(reason) if now < until => Some(wait(format!("checking again: {reason}"))),
         Some(reason) => Some(PlannerDecision::GiveUp {
             rollout: rollout.id,
             reason: format!("no instance was changed, because {reason}"),
             errored: true,
         }),
-        None if seen.examining && now < until => Some(wait(
+        None if observation.examining && now < until => Some(wait(
             "checking the fleet's network, quota and permissions".to_owned(),
         )),
         None => None,

@@ -22,19 +22,19 @@ pub struct RemainingWork {
 pub fn remaining_work(
     fleet: &FleetRecord,
     rollout: &Rollout,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
 ) -> Option<RemainingWork> {
-    if rollout.ended_at.is_some() || seen.error.is_some() {
+    if rollout.ended_at.is_some() || observation.error.is_some() {
         return None;
     }
     let is_rollback = rollout.phase == RolloutPhase::RollingBack;
-    let wanted = rollout.wanted_release()?;
+    let target_release = rollout.wanted_release()?;
     let input = SelectionInput {
         fleet: &fleet.spec,
         strategy: &rollout.strategy,
-        seen,
+        seen: observation,
         releases: &fleet.releases,
-        wanted: &wanted,
+        wanted: &target_release,
         rollout: Some(rollout),
         in_repair: &[],
         haste: is_rollback || rollout.skips_waits(),

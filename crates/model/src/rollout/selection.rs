@@ -206,13 +206,13 @@ impl<'a> BatchSelector<'a> {
     }
 
     /// Computes each wave's progress from the batches that passed.
-    fn count_waves(&mut self, rollout: Option<&Rollout>, wanted: &VersionRef) {
+    fn count_waves(&mut self, rollout: Option<&Rollout>, target_version: &VersionRef) {
         for member in &self.members {
             self.waves[member.wave].0 += 1;
         }
         let batches = rollout.iter().flat_map(|rollout| &rollout.batches);
         let good = batches.filter(|batch| {
-            let brought = batch.kind != BatchKind::Switch && batch.version == *wanted;
+            let brought = batch.kind != BatchKind::Switch && batch.version == *target_version;
             brought && batch.phase == BatchPhase::Passed
         });
         let good: BTreeSet<&InstanceName> = good.flat_map(|batch| &batch.instances).collect();
@@ -362,10 +362,10 @@ impl<'a> BatchSelector<'a> {
 
     /// The next step of a blue-green switch.
     fn switch(&self) -> BatchChoice {
-        let spares = |wanted: &dyn Fn(&SpareInstance) -> bool| -> Vec<usize> {
+        let spares = |is_selected: &dyn Fn(&SpareInstance) -> bool| -> Vec<usize> {
             let spares = self.spares.iter().enumerate();
-            let found = spares.filter(|(_, spare)| wanted(spare));
-            found.map(|(place, _)| place).collect()
+            let selected_spares = spares.filter(|(_, spare)| is_selected(spare));
+            selected_spares.map(|(place, _)| place).collect()
         };
         let choice = |act, soak, members, spares| BatchChoice {
             act,
@@ -533,6 +533,6 @@ fn wave_of(waves: &[RolloutWave], set: &ScaleSet, view: Option<&InstanceView>) -
             && (wave.zones.is_empty() || zone.is_some_and(|zone| wave.zones.contains(zone)))
             && (wave.sets.is_empty() || wave.sets.contains(&set.name))
     };
-    let found = waves.iter().position(within);
-    found.unwrap_or(waves.len())
+    let wave_index = waves.iter().position(within);
+    wave_index.unwrap_or(waves.len())
 }

@@ -29,12 +29,21 @@ struct UnhealthySince {
 
 impl UnhealthyInstances {
     /// Follows an observation. An instance's time restarts when it is healthy, replaced or repaired.
-    pub fn observe(&mut self, seen: &ObservedFleet, in_repair: &[InstanceName], now: Timestamp) {
-        let unhealthy = seen.instances.iter().filter(|view| is_unhealthy(view));
+    pub fn observe(
+        &mut self,
+        observation: &ObservedFleet,
+        in_repair: &[InstanceName],
+        now: Timestamp,
+    ) {
+        let unhealthy = observation
+            .instances
+            .iter()
+            .filter(|view| is_unhealthy(view));
         let entry = |view: &InstanceView| {
-            let known = self.0.get(&view.name).copied();
-            let known = known.filter(|known| known.replaced == view.replaced);
-            let since = known.unwrap_or(UnhealthySince {
+            let previous_entry = self.0.get(&view.name).copied();
+            let previous_entry =
+                previous_entry.filter(|previous_entry| previous_entry.replaced == view.replaced);
+            let since = previous_entry.unwrap_or(UnhealthySince {
                 time: now,
                 replaced: view.replaced,
             });
@@ -170,20 +179,21 @@ impl HealthSituation<'_> {
 /// those with other settings, those of a restart, and unhealthy ones, for which waiting would not help.
 pub(super) fn replaced_in_batch(
     fleet: &FleetRecord,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     rollout: &Rollout,
     batch: &[InstanceName],
 ) -> BTreeMap<InstanceName, u32> {
     let restarts = rollout.pending_restarts();
     let is_requested = rollout.is_repeat() && rollout.phase != RolloutPhase::RollingBack;
     // A rollback takes all unhealthy instances at once, and must not erase a whole fleet.
-    let replaces_unhealthy = is_requested || !are_most_unhealthy(fleet, seen);
-    let wanted = rollout.wanted_release();
+    let replaces_unhealthy = is_requested || !are_most_unhealthy(fleet, observation);
+    let target_release = rollout.wanted_release();
     let has_other_settings = |view: &InstanceView| {
-        let wanted = wanted.as_ref();
-        wanted.is_some_and(|wanted| fleet.releases.has_other_settings(view, wanted))
+        let target_release = target_release.as_ref();
+        target_release
+            .is_some_and(|target_release| fleet.releases.has_other_settings(view, target_release))
     };
-    let views = batch.iter().filter_map(|name| seen.instance(name));
+    let views = batch.iter().filter_map(|name| observation.instance(name));
     views
         .filter(|view| view.version.as_ref() == rollout.wanted())
         .filter(|view| {
@@ -199,8 +209,8 @@ fn is_unhealthy(view: &InstanceView) -> bool {
     view.state == InstanceState::Running && !view.healthy
 }
 
-fn are_most_unhealthy(fleet: &FleetRecord, seen: &ObservedFleet) -> bool {
-    let healthy = seen.instances.iter().filter(|view| view.healthy);
+fn are_most_unhealthy(fleet: &FleetRecord, observation: &ObservedFleet) -> bool {
+    let healthy = observation.instances.iter().filter(|view| view.healthy);
     let healthy: BTreeSet<&InstanceName> = healthy.map(|view| &view.name).collect();
     let others = instance_names(&fleet.spec).filter(|name| !healthy.contains(name));
     2 * others.count() > fleet.total() as usize

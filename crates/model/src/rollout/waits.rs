@@ -90,8 +90,8 @@ impl RolloutWait {
             return wait
                 .or_else(|| Some(RolloutWait::Replica(rollout.missing_replica()?.reason())));
         };
-        if let Some(held) = rollout.paused_by() {
-            return Some(RolloutWait::Held(held.clone()));
+        if let Some(pause) = rollout.paused_by() {
+            return Some(RolloutWait::Held(pause.clone()));
         }
         let BatchPhase::Soaking { since } = batch.phase else {
             return None;
@@ -104,8 +104,10 @@ impl RolloutWait {
         if around.now < end {
             return Some(RolloutWait::Soak(end));
         }
-        let seen = around.seen.filter(|seen| saw_last_batch(seen, rollout));
-        let Some(seen) = seen else {
+        let observation = around
+            .seen
+            .filter(|observation| saw_last_batch(observation, rollout));
+        let Some(observation) = observation else {
             // Only the leader has gate measurements.
             let measured = |gate: &RolloutGate| {
                 !matches!(gate, RolloutGate::Approval(_) | RolloutGate::Window(_))
@@ -116,7 +118,7 @@ impl RolloutWait {
         let unread = pending_gate(
             rollout,
             rollout.evaluated_instances(place).len(),
-            &seen.readings,
+            &observation.readings,
         );
         unread.map(RolloutWait::Gate)
     }
@@ -134,8 +136,8 @@ impl RolloutWait {
         if rollout.phase == RolloutPhase::RollingBack || rollout.back {
             return None;
         }
-        if let Some(held) = rollout.paused_by() {
-            return Some(RolloutWait::Held(held.clone()));
+        if let Some(pause) = rollout.paused_by() {
+            return Some(RolloutWait::Held(pause.clone()));
         }
         if let Some(frozen) = frozen.filter(|_| !rollout.urgent) {
             return Some(RolloutWait::Frozen(frozen.clone()));

@@ -85,23 +85,25 @@ pub fn needs<'s>(
                 .sum();
             let busy = u32::try_from(busy).unwrap_or(u32::MAX);
             let mut room = reach.most.saturating_mul(slots).saturating_sub(busy);
-            let mut taken = 0;
+            let mut taken_slots = 0;
             for (class, count) in &mut waiting {
                 if usual.as_ref().is_some_and(|usual| usual.can(class)) {
                     let part = room.min(*count);
-                    (room, taken, *count) = (room - part, taken + part, *count - part);
+                    (room, taken_slots, *count) = (room - part, taken_slots + part, *count - part);
                 }
             }
             let most = if has_time { reach.most } else { reach.least };
             let quota = ledger.instance_room(&fleet.spec.team);
             let allowed = set.count.saturating_add(quota.unwrap_or(u32::MAX));
-            let wanted = (busy + taken).div_ceil(slots).clamp(reach.least, most);
+            let desired_size = (busy + taken_slots)
+                .div_ceil(slots)
+                .clamp(reach.least, most);
             needs.push(PoolDemand {
                 fleet: fleet.spec.name.clone(),
                 set: set.name.clone(),
                 generation: fleet.generation,
                 count: set.count,
-                wanted: wanted.min(allowed),
+                wanted: desired_size.min(allowed),
                 rules,
             });
         }
@@ -120,9 +122,9 @@ fn representative_worker<'s>(
         let mut sets = fleet.spec.sets.iter();
         sets.any(|set| instance_of(&session.worker, name, &set.name).is_some())
     };
-    let known = sessions.find(of_fleet).cloned();
-    let mut worker = match known {
-        Some(known) => known,
+    let existing_session = sessions.find(of_fleet).cloned();
+    let mut worker = match existing_session {
+        Some(existing_session) => existing_session,
         None => SchedulableWorker {
             worker: WorkerName::new(name.external()).ok()?,
             incarnation: 0,
@@ -155,10 +157,10 @@ fn backlog(ledger: &Ledger) -> BTreeMap<TaskClass, u32> {
                 .get(&lane.team)
                 .and_then(|team| team.spec.slot_quota());
             if let Some(quota) = quota.filter(|_| band.counts_against_quota()) {
-                let held = index.usage(&lane.team).counted();
+                let held_slots = index.usage(&lane.team).counted();
                 let left = left
                     .entry(lane.team.clone())
-                    .or_insert_with(|| quota.limit().saturating_sub(held));
+                    .or_insert_with(|| quota.limit().saturating_sub(held_slots));
                 count = count.min(*left);
                 *left -= count;
             }

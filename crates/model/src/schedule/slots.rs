@@ -102,16 +102,16 @@ impl<'a> SlotPool<'a> {
             let of = (&promised.worker, promised.incarnation);
             *assumed.entry(of).or_default() += 1;
         }
-        let listed = listed_workers(ledger);
-        let mut known = BTreeMap::new();
+        let listed_names = listed_workers(ledger);
+        let mut ability_indexes = BTreeMap::new();
         for session in sessions.into_iter().filter(|session| !session.cordoned) {
-            let held = index.load_of(&session.worker, session.incarnation);
-            let held = u32::try_from(held).unwrap_or(u32::MAX);
+            let held_slots = index.load_of(&session.worker, session.incarnation);
+            let held_slots = u32::try_from(held_slots).unwrap_or(u32::MAX);
             let more = assumed.get(&(&session.worker, session.incarnation));
-            let busy = held.saturating_add(more.copied().unwrap_or(0));
+            let busy = held_slots.saturating_add(more.copied().unwrap_or(0));
             let free = session.slots.saturating_sub(busy);
             let teams = ledger.reservation(session.worker.as_str());
-            floor.add_worker(session, teams, &listed, free, &mut known);
+            floor.add_worker(session, teams, &listed_names, free, &mut ability_indexes);
         }
         floor.reserve = rules
             .reserve
@@ -138,9 +138,9 @@ impl<'a> SlotPool<'a> {
         &mut self,
         session: &'a SchedulableWorker,
         teams: Option<&'a BTreeSet<TeamName>>,
-        listed: &BTreeSet<&str>,
+        listed_names: &BTreeSet<&str>,
         free: u32,
-        known: &mut BTreeMap<AbilityKey<'a>, usize>,
+        ability_indexes: &mut BTreeMap<AbilityKey<'a>, usize>,
     ) {
         let entries = entries_for(session.worker.as_str());
         let key = (
@@ -150,10 +150,10 @@ impl<'a> SlotPool<'a> {
             &session.providers,
             session.features,
             teams,
-            entries.map(|entry| entry.filter(|entry| listed.contains(*entry))),
+            entries.map(|entry| entry.filter(|entry| listed_names.contains(*entry))),
         );
         let abilities = &mut self.abilities;
-        let ability = *known.entry(key).or_insert_with(|| {
+        let ability = *ability_indexes.entry(key).or_insert_with(|| {
             abilities.push(CapabilityGroup {
                 sample: session,
                 teams,
@@ -295,7 +295,7 @@ impl<'a> SlotPool<'a> {
         band: PriorityBand,
     ) -> Option<usize> {
         let requires_boot = self.requires_boot(class, team);
-        let named = past.workers.iter().filter_map(|worker| {
+        let past_workers = past.workers.iter().filter_map(|worker| {
             let place = *self.by_worker.get(worker)?;
             let seat = &self.seats[place];
             let ability = &self.abilities[seat.ability];
@@ -314,7 +314,7 @@ impl<'a> SlotPool<'a> {
             true => FeatureSet::ALL,
             false => class.features,
         };
-        named.chain(free).max_by_key(|place| {
+        past_workers.chain(free).max_by_key(|place| {
             let seat = &self.seats[*place];
             (
                 seat.session.features.certainly_supports(preferred),
@@ -379,16 +379,16 @@ type AbilityKey<'a> = (
 /// its whole group, so these cannot share a group with others.
 fn listed_workers(ledger: &Ledger) -> BTreeSet<&str> {
     let index = ledger.index();
-    let mut listed = BTreeSet::new();
+    let mut listed_names = BTreeSet::new();
     for band in PriorityBand::ALL {
         for (lane, _) in index.lanes(band) {
-            listed.extend(lane.class.placement.listed_workers());
+            listed_names.extend(lane.class.placement.listed_workers());
         }
     }
     for place in index.due(Timestamp::FAR_FUTURE, DUE_MAX) {
-        listed.extend(place.lane.class.placement.listed_workers());
+        listed_names.extend(place.lane.class.placement.listed_workers());
     }
-    listed
+    listed_names
 }
 
 /// A task's locality: the workers that hold related data.

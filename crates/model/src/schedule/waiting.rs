@@ -299,11 +299,11 @@ fn hold_reason(ledger: &Ledger, task: &Task) -> WaitReason {
         return WaitReason::Next;
     };
     if let Some(maker) = ledger.runs().get(&run).and_then(|run| run.after) {
-        let made = ledger.runs().get(&maker);
-        let made = made.and_then(|made| made.pipeline.as_ref());
+        let maker_run = ledger.runs().get(&maker);
+        let maker_run = maker_run.and_then(|maker_run| maker_run.pipeline.as_ref());
         return WaitReason::Maker {
             run: maker,
-            image: made.map(|made| made.publish.image.clone()),
+            image: maker_run.map(|maker_run| maker_run.publish.image.clone()),
         };
     }
     let index = ledger.index();

@@ -80,12 +80,12 @@ impl FleetStatus {
 pub fn of_fleet(
     ledger: &Ledger,
     fleet: &FleetRecord,
-    seen: Option<&ObservedFleet>,
+    observation: Option<&ObservedFleet>,
     active: Option<(&Rollout, StatusSummary)>,
 ) -> FleetStatus {
-    let provider_error = seen.and_then(|seen| seen.error.as_deref());
-    let seen = seen.filter(|seen| seen.error.is_none());
-    let revoked = revoked_versions(ledger, fleet, seen);
+    let provider_error = observation.and_then(|observation| observation.error.as_deref());
+    let observation = observation.filter(|observation| observation.error.is_none());
+    let revoked = revoked_versions(ledger, fleet, observation);
     // Among conditions of the same level, the earlier one names the state.
     let mut conditions: Vec<StatusSummary> = revoked
         .iter()
@@ -99,8 +99,8 @@ pub fn of_fleet(
         None => last_condition(fleet),
     });
     let rollout = active.as_ref().map(|(rollout, _)| *rollout);
-    match seen {
-        Some(seen) => conditions.extend(instance_conditions(fleet, seen, rollout)),
+    match observation {
+        Some(observation) => conditions.extend(instance_conditions(fleet, observation, rollout)),
         None if fleet.target.is_some() => {
             let reason = match provider_error {
                 Some(_) => "its provider is not responding",
@@ -111,7 +111,8 @@ pub fn of_fleet(
         None => {}
     }
     conditions.extend(
-        seen.and_then(obstacles)
+        observation
+            .and_then(obstacles)
             .map(|reason| StatusSummary::new("misconfigured", StatusLevel::Warning, reason)),
     );
     if let Some(frozen) = ledger.frozen(&fleet.spec.name)
@@ -136,7 +137,7 @@ pub fn of_fleet(
     FleetStatus {
         summary,
         rollout: active.map(|(_, status)| status).or(last),
-        instances: seen.map(|seen| count_instances(fleet, seen)),
+        instances: observation.map(|observation| count_instances(fleet, observation)),
         revoked,
     }
 }
@@ -144,10 +145,10 @@ pub fn of_fleet(
 fn revoked_versions(
     ledger: &Ledger,
     fleet: &FleetRecord,
-    seen: Option<&ObservedFleet>,
+    observation: Option<&ObservedFleet>,
 ) -> BTreeSet<VersionRef> {
-    let mut versions: BTreeSet<&VersionRef> = match seen {
-        Some(seen) => seen
+    let mut versions: BTreeSet<&VersionRef> = match observation {
+        Some(observation) => observation
             .instances
             .iter()
             .filter_map(|one| one.version.as_ref())
@@ -193,7 +194,7 @@ fn last_condition(fleet: &FleetRecord) -> Option<StatusSummary> {
 
 fn instance_conditions(
     fleet: &FleetRecord,
-    seen: &ObservedFleet,
+    observation: &ObservedFleet,
     rollout: Option<&Rollout>,
 ) -> Vec<StatusSummary> {
     // Before its first rollout has succeeded, a fleet is not expected to serve.
@@ -203,7 +204,11 @@ fn instance_conditions(
     let batch = rollout.and_then(Rollout::open_batch);
     let batch = batch.filter(|batch| batch.phase == BatchPhase::Running);
     let being_replaced = batch.map_or(0, |batch| batch.instances.len());
-    let serving = seen.instances.iter().filter(|one| one.available()).count();
+    let serving = observation
+        .instances
+        .iter()
+        .filter(|one| one.available())
+        .count();
     let total = usize::try_from(fleet.total()).unwrap_or(usize::MAX);
     let mut conditions = Vec::new();
     if serving + being_replaced < total {
@@ -218,7 +223,7 @@ fn instance_conditions(
     }
     let is_other =
         |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
-    let others = seen.instances.iter().filter(is_other).count();
+    let others = observation.instances.iter().filter(is_other).count();
     if rollout.is_none() && others > 0 {
         let reason = format!("{others} of {total} instances not on {good}");
         conditions.push(StatusSummary::new("drifted", StatusLevel::Warning, reason));
@@ -226,10 +231,13 @@ fn instance_conditions(
     conditions
 }
 
-fn count_instances(fleet: &FleetRecord, seen: &ObservedFleet) -> BTreeMap<InstanceCondition, u32> {
-    let existing: BTreeSet<_> = seen.instances.iter().map(|one| &one.name).collect();
+fn count_instances(
+    fleet: &FleetRecord,
+    observation: &ObservedFleet,
+) -> BTreeMap<InstanceCondition, u32> {
+    let existing: BTreeSet<_> = observation.instances.iter().map(|one| &one.name).collect();
     let missing = instance_names(&fleet.spec).filter(|name| !existing.contains(name));
-    let conditions = seen.instances.iter().map(InstanceCondition::of);
+    let conditions = observation.instances.iter().map(InstanceCondition::of);
     let mut counts = BTreeMap::new();
     for condition in conditions.chain(missing.map(|_| InstanceCondition::Missing)) {
         *counts.entry(condition).or_default() += 1;

@@ -215,9 +215,10 @@ pub fn of_pipelines(
         } else {
             line.name.as_str()
         };
-        let known = pipelines.range((&line.team, name, "")..).next();
-        let known = known.filter(|((team, other, _), _)| **team == line.team && *other == name);
-        let repository = known.map_or("", |((_, _, repository), _)| *repository);
+        let pipeline_entry = pipelines.range((&line.team, name, "")..).next();
+        let pipeline_entry =
+            pipeline_entry.filter(|((team, other, _), _)| **team == line.team && *other == name);
+        let repository = pipeline_entry.map_or("", |((_, _, repository), _)| *repository);
         let branches = pipelines.entry((&line.team, name, repository)).or_default();
         if branches.iter().all(|branch| branch.run < run) {
             branches.push(line.status.clone());
@@ -304,10 +305,10 @@ fn current_lines(
             (_, Some(open)) => (open.id, of_open(open)),
             (result, None) => result?,
         };
-        let known = finished.and_then(|finished| finished.name.as_ref());
-        let known = known.filter(|(id, _)| is_own(*id));
+        let finished_name = finished.and_then(|finished| finished.name.as_ref());
+        let finished_name = finished_name.filter(|(id, _)| is_own(*id));
         let name = open.and_then(pipeline_name);
-        let name = name.or_else(|| known.map(|(_, name)| name.as_str()));
+        let name = name.or_else(|| finished_name.map(|(_, name)| name.as_str()));
         Some(CurrentLine {
             team: team.clone(),
             repository: repository.to_owned(),

@@ -495,8 +495,8 @@ impl WorkOrder {
                 image.flat_map(DeployImage::artifacts).collect()
             }
         };
-        let named = self.named_images().iter();
-        all.extend(named.flat_map(|named| named.image.artifacts()));
+        let named_image = self.named_images().iter();
+        all.extend(named_image.flat_map(|named_image| named_image.image.artifacts()));
         all
     }
 }

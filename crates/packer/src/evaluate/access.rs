@@ -24,8 +24,8 @@ impl TextBuilder {
                 DeferredPiece::Text(text) => self.known.push_str(&text),
                 gap => {
                     if !self.known.is_empty() {
-                        let known = std::mem::take(&mut self.known);
-                        self.pieces.push(DeferredPiece::Text(known));
+                        let known_text = std::mem::take(&mut self.known);
+                        self.pieces.push(DeferredPiece::Text(known_text));
                     }
                     self.pieces.push(gap);
                 }
@@ -88,14 +88,14 @@ pub(super) fn finite_number(float: f64, span: HclSpan) -> EvalResult {
 }
 
 pub(super) fn unknown_name(name: &str, scope: EvalScope<'_>, span: HclSpan) -> EvalResult {
-    let mut known: Vec<&str> = scope.roots.keys().copied().collect();
+    let mut known_names: Vec<&str> = scope.roots.keys().copied().collect();
     let mut frame = scope.frame;
     while let Some(inner) = frame {
-        known.push(inner.name);
+        known_names.push(inner.name);
         frame = inner.outer;
     }
     let mut problem = TemplateProblem::reference(span, format!("unknown name `{name}`"));
-    problem = match nearest(name, known.iter().copied()) {
+    problem = match nearest(name, known_names.iter().copied()) {
         Some(near) => problem.hint(format!("did you mean `{near}`?")),
         None if scope.roots.contains_key("var") => problem.hint(format!(
             "write `var.{name}` for a variable, or `\"{name}\"` for a string"

@@ -12,12 +12,12 @@ use ring::digest;
 use super::{CallArguments, Result};
 use crate::value::{HclNumber, HclValue};
 
-pub(super) fn base64encode(given: &CallArguments<'_>) -> Result {
-    Ok(HclValue::Text(STANDARD.encode(given.text(0)?.as_bytes())))
+pub(super) fn base64encode(args: &CallArguments<'_>) -> Result {
+    Ok(HclValue::Text(STANDARD.encode(args.text(0)?.as_bytes())))
 }
 
-pub(super) fn base64decode(given: &CallArguments<'_>) -> Result {
-    let text = given.text(0)?;
+pub(super) fn base64decode(args: &CallArguments<'_>) -> Result {
+    let text = args.text(0)?;
     let bytes = STANDARD
         .decode(text.as_bytes())
         .map_err(|_| "it is not valid base64".to_owned())?;
@@ -34,46 +34,46 @@ fn hexadecimal(bytes: &[u8]) -> HclValue {
     HclValue::Text(text)
 }
 
-pub(super) fn md5(given: &CallArguments<'_>) -> Result {
-    Ok(hexadecimal(&Md5::digest(given.text(0)?.as_bytes())))
+pub(super) fn md5(args: &CallArguments<'_>) -> Result {
+    Ok(hexadecimal(&Md5::digest(args.text(0)?.as_bytes())))
 }
 
-fn digested(given: &CallArguments<'_>, algorithm: &'static digest::Algorithm) -> Result {
-    let text = given.text(0)?;
+fn digested(args: &CallArguments<'_>, algorithm: &'static digest::Algorithm) -> Result {
+    let text = args.text(0)?;
     Ok(hexadecimal(
         digest::digest(algorithm, text.as_bytes()).as_ref(),
     ))
 }
 
-pub(super) fn sha1(given: &CallArguments<'_>) -> Result {
-    digested(given, &digest::SHA1_FOR_LEGACY_USE_ONLY)
+pub(super) fn sha1(args: &CallArguments<'_>) -> Result {
+    digested(args, &digest::SHA1_FOR_LEGACY_USE_ONLY)
 }
 
-pub(super) fn sha256(given: &CallArguments<'_>) -> Result {
-    digested(given, &digest::SHA256)
+pub(super) fn sha256(args: &CallArguments<'_>) -> Result {
+    digested(args, &digest::SHA256)
 }
 
-pub(super) fn sha512(given: &CallArguments<'_>) -> Result {
-    digested(given, &digest::SHA512)
+pub(super) fn sha512(args: &CallArguments<'_>) -> Result {
+    digested(args, &digest::SHA512)
 }
 
 /// The UUID of a name in a namespace: `dns`, `url`, `oid`, `x500`, or a UUID.
-pub(super) fn uuidv5(given: &CallArguments<'_>) -> Result {
-    let space = given.text(0)?;
-    let known = match space.as_ref() {
+pub(super) fn uuidv5(args: &CallArguments<'_>) -> Result {
+    let space = args.text(0)?;
+    let namespace = match space.as_ref() {
         "dns" => "6ba7b8109dad11d180b400c04fd430c8",
         "url" => "6ba7b8119dad11d180b400c04fd430c8",
         "oid" => "6ba7b8129dad11d180b400c04fd430c8",
         "x500" => "6ba7b8149dad11d180b400c04fd430c8",
         other => other,
     };
-    let digits: String = known.chars().filter(|c| *c != '-').collect();
+    let digits: String = namespace.chars().filter(|c| *c != '-').collect();
     let number = (digits.len() == 32)
         .then(|| u128::from_str_radix(&digits, 16).ok())
         .flatten();
     let number = number.ok_or_else(|| format!("{space:?} is not a UUID namespace"))?;
     let mut bytes = number.to_be_bytes().to_vec();
-    bytes.extend_from_slice(given.text(1)?.as_bytes());
+    bytes.extend_from_slice(args.text(1)?.as_bytes());
     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &bytes);
     let mut id = [0_u8; 16];
     id.copy_from_slice(&hash.as_ref()[..16]);
@@ -92,9 +92,9 @@ pub(super) fn uuidv5(given: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(parts.join("-")))
 }
 
-pub(super) fn urlencode(given: &CallArguments<'_>) -> Result {
+pub(super) fn urlencode(args: &CallArguments<'_>) -> Result {
     let mut text = String::new();
-    for byte in given.text(0)?.bytes() {
+    for byte in args.text(0)?.bytes() {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => {
                 text.push(byte as char)
@@ -108,8 +108,8 @@ pub(super) fn urlencode(given: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(text))
 }
 
-pub(super) fn jsonencode(given: &CallArguments<'_>) -> Result {
-    let text = given.0[0].to_json().to_string();
+pub(super) fn jsonencode(args: &CallArguments<'_>) -> Result {
+    let text = args.0[0].to_json().to_string();
     // Escape as Go does, so that the JSON can be embedded in HTML.
     let text = text
         .replace('<', "\\u003c")
@@ -118,13 +118,13 @@ pub(super) fn jsonencode(given: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(text))
 }
 
-pub(super) fn jsondecode(given: &CallArguments<'_>) -> Result {
-    let json = serde_json::from_str(&given.text(0)?);
+pub(super) fn jsondecode(args: &CallArguments<'_>) -> Result {
+    let json = serde_json::from_str(&args.text(0)?);
     json.map(|json| HclValue::from_json(&json))
         .map_err(|err| format!("it is not valid JSON: {err}"))
 }
 
-pub(super) fn yamldecode(given: &CallArguments<'_>) -> Result {
+pub(super) fn yamldecode(args: &CallArguments<'_>) -> Result {
     fn value(node: &YamlNode) -> HclValue {
         use oast_model::document::YamlValue;
         match &node.value {
@@ -147,7 +147,7 @@ pub(super) fn yamldecode(given: &CallArguments<'_>) -> Result {
             }
         }
     }
-    let text = given.text(0)?;
+    let text = args.text(0)?;
     let parsed = yaml::parse("yamldecode", &text);
     let wrong = parsed
         .problems
@@ -166,7 +166,7 @@ pub(super) fn yamldecode(given: &CallArguments<'_>) -> Result {
     }
 }
 
-pub(super) fn yamlencode(given: &CallArguments<'_>) -> Result {
+pub(super) fn yamlencode(args: &CallArguments<'_>) -> Result {
     fn write(value: &HclValue, depth: usize, text: &mut String) {
         let blanks = "  ".repeat(depth);
         match value {
@@ -207,13 +207,13 @@ pub(super) fn yamlencode(given: &CallArguments<'_>) -> Result {
         }
     }
     let mut text = String::new();
-    write(&given.0[0], 0, &mut text);
+    write(&args.0[0], 0, &mut text);
     Ok(HclValue::Text(text))
 }
 
 /// Parses each row as an object, with the first row as the keys.
-pub(super) fn csvdecode(given: &CallArguments<'_>) -> Result {
-    let text = given.text(0)?;
+pub(super) fn csvdecode(args: &CallArguments<'_>) -> Result {
+    let text = args.text(0)?;
     let mut rows = rows(&text)?.into_iter();
     let names = rows
         .next()

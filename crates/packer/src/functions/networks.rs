@@ -56,9 +56,9 @@ impl IpNetwork {
     }
 }
 
-pub(super) fn host(given: &CallArguments<'_>) -> Result {
-    let network = IpNetwork::parse(&given.text(0)?)?;
-    let number = given.integer(1)?;
+pub(super) fn host(args: &CallArguments<'_>) -> Result {
+    let network = IpNetwork::parse(&args.text(0)?)?;
+    let number = args.integer(1)?;
     let size = network.size(network.length).unwrap_or(u128::MAX);
     let place = u128::from(number.unsigned_abs());
     let place = if number < 0 {
@@ -72,8 +72,8 @@ pub(super) fn host(given: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(network.address(network.first + place)))
 }
 
-pub(super) fn netmask(given: &CallArguments<'_>) -> Result {
-    let network = IpNetwork::parse(&given.text(0)?)?;
+pub(super) fn netmask(args: &CallArguments<'_>) -> Result {
+    let network = IpNetwork::parse(&args.text(0)?)?;
     let all = if network.bits == 32 {
         u128::from(u32::MAX)
     } else {
@@ -85,15 +85,15 @@ pub(super) fn netmask(given: &CallArguments<'_>) -> Result {
     Ok(HclValue::Text(network.address(all & !host)))
 }
 
-pub(super) fn subnet(given: &CallArguments<'_>) -> Result {
-    let network = IpNetwork::parse(&given.text(0)?)?;
-    let longer = u32::try_from(given.integer(1)?)
+pub(super) fn subnet(args: &CallArguments<'_>) -> Result {
+    let network = IpNetwork::parse(&args.text(0)?)?;
+    let longer = u32::try_from(args.integer(1)?)
         .ok()
         .filter(|longer| *longer <= network.bits - network.length);
     let longer =
         longer.ok_or_else(|| format!("{} has no room for that prefix", network.cidr_notation()))?;
     let number =
-        u128::try_from(given.integer(2)?).map_err(|_| "the number is negative".to_owned())?;
+        u128::try_from(args.integer(2)?).map_err(|_| "the number is negative".to_owned())?;
     let length = network.length + longer;
     if longer < 128 && number >> longer != 0 {
         return Err(format!(
@@ -113,16 +113,16 @@ pub(super) fn subnet(given: &CallArguments<'_>) -> Result {
 }
 
 /// Consecutive subnets of the given lengths.
-pub(super) fn subnets(given: &CallArguments<'_>) -> Result {
-    let network = IpNetwork::parse(&given.text(0)?)?;
+pub(super) fn subnets(args: &CallArguments<'_>) -> Result {
+    let network = IpNetwork::parse(&args.text(0)?)?;
     let full = || format!("{} has no room for these subnets", network.cidr_notation());
     let end = network
         .size(network.length)
         .and_then(|size| network.first.checked_add(size));
     let mut next = Some(network.first);
-    let mut found = Vec::new();
-    for at in 1..given.0.len() {
-        let longer = u32::try_from(given.integer(at)?)
+    let mut subnets = Vec::new();
+    for at in 1..args.0.len() {
+        let longer = u32::try_from(args.integer(at)?)
             .ok()
             .filter(|longer| *longer <= network.bits - network.length);
         let length = network.length + longer.ok_or_else(full)?;
@@ -135,7 +135,7 @@ pub(super) fn subnets(given: &CallArguments<'_>) -> Result {
         if end.is_some_and(|end| next.is_none_or(|next| next > end)) {
             return Err(full());
         }
-        found.push(HclValue::Text(
+        subnets.push(HclValue::Text(
             IpNetwork {
                 first,
                 length,
@@ -144,5 +144,5 @@ pub(super) fn subnets(given: &CallArguments<'_>) -> Result {
             .cidr_notation(),
         ));
     }
-    Ok(HclValue::List(found))
+    Ok(HclValue::List(subnets))
 }

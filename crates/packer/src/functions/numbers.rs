@@ -12,37 +12,37 @@ fn finite(float: f64) -> Result {
     number.map(HclValue::Number)
 }
 
-pub(super) fn abs(given: &CallArguments<'_>) -> Result {
-    finite(given.number(0)?.float().abs())
+pub(super) fn abs(args: &CallArguments<'_>) -> Result {
+    finite(args.number(0)?.float().abs())
 }
 
-pub(super) fn ceil(given: &CallArguments<'_>) -> Result {
-    finite(given.number(0)?.float().ceil())
+pub(super) fn ceil(args: &CallArguments<'_>) -> Result {
+    finite(args.number(0)?.float().ceil())
 }
 
-pub(super) fn floor(given: &CallArguments<'_>) -> Result {
-    finite(given.number(0)?.float().floor())
+pub(super) fn floor(args: &CallArguments<'_>) -> Result {
+    finite(args.number(0)?.float().floor())
 }
 
-pub(super) fn signum(given: &CallArguments<'_>) -> Result {
-    let number = given.number(0)?.float();
+pub(super) fn signum(args: &CallArguments<'_>) -> Result {
+    let number = args.number(0)?.float();
     Ok(HclValue::from(
         i64::from(number > 0.0) - i64::from(number < 0.0),
     ))
 }
 
-pub(super) fn log(given: &CallArguments<'_>) -> Result {
-    finite(given.number(0)?.float().ln() / given.number(1)?.float().ln())
+pub(super) fn log(args: &CallArguments<'_>) -> Result {
+    finite(args.number(0)?.float().ln() / args.number(1)?.float().ln())
 }
 
-pub(super) fn pow(given: &CallArguments<'_>) -> Result {
-    finite(given.number(0)?.float().powf(given.number(1)?.float()))
+pub(super) fn pow(args: &CallArguments<'_>) -> Result {
+    finite(args.number(0)?.float().powf(args.number(1)?.float()))
 }
 
-fn folded(given: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
-    let mut best = given.number(0)?;
-    for at in 1..given.0.len() {
-        let next = given.number(at)?;
+fn folded(args: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
+    let mut best = args.number(0)?;
+    for at in 1..args.0.len() {
+        let next = args.number(at)?;
         if better(next.float(), best.float()) {
             best = next;
         }
@@ -50,24 +50,24 @@ fn folded(given: &CallArguments<'_>, better: fn(f64, f64) -> bool) -> Result {
     Ok(HclValue::Number(best))
 }
 
-pub(super) fn max(given: &CallArguments<'_>) -> Result {
-    folded(given, |next, best| next > best)
+pub(super) fn max(args: &CallArguments<'_>) -> Result {
+    folded(args, |next, best| next > best)
 }
 
-pub(super) fn min(given: &CallArguments<'_>) -> Result {
-    folded(given, |next, best| next < best)
+pub(super) fn min(args: &CallArguments<'_>) -> Result {
+    folded(args, |next, best| next < best)
 }
 
-pub(super) fn sum(given: &CallArguments<'_>) -> Result {
-    let items = given.list(0)?;
-    let within = CallArguments(items, given.1);
+pub(super) fn sum(args: &CallArguments<'_>) -> Result {
+    let items = args.list(0)?;
+    let within = CallArguments(items, args.1);
     let numbers = (0..items.len()).map(|at| within.number(at).map(HclNumber::float));
     finite(numbers.sum::<Result<f64>>()?)
 }
 
-pub(super) fn parseint(given: &CallArguments<'_>) -> Result {
-    let text = given.text(0)?;
-    let base = u32::try_from(given.integer(1)?)
+pub(super) fn parseint(args: &CallArguments<'_>) -> Result {
+    let text = args.text(0)?;
+    let base = u32::try_from(args.integer(1)?)
         .ok()
         .filter(|base| (2..=36).contains(base));
     let base = base.ok_or_else(|| "the base must be between 2 and 36".to_owned())?;
@@ -78,13 +78,13 @@ pub(super) fn parseint(given: &CallArguments<'_>) -> Result {
 }
 
 /// `range(end)`, `range(start, end)`, `range(start, end, step)`
-pub(super) fn range(given: &CallArguments<'_>) -> Result {
-    let number = |at| given.number(at).map(HclNumber::float);
-    let (start, end) = match given.0.len() {
+pub(super) fn range(args: &CallArguments<'_>) -> Result {
+    let number = |at| args.number(at).map(HclNumber::float);
+    let (start, end) = match args.0.len() {
         1 => (0.0, number(0)?),
         _ => (number(0)?, number(1)?),
     };
-    let step = match given.0.len() {
+    let step = match args.0.len() {
         3 => number(2)?,
         _ if end < start => -1.0,
         _ => 1.0,

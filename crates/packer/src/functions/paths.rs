@@ -8,13 +8,13 @@ use crate::environment::path;
 use crate::files::FileKind;
 use crate::value::{DeferredReference, DeferredValue, HclValue};
 
-pub(super) fn abspath(given: &CallArguments<'_>) -> Result {
+pub(super) fn abspath(args: &CallArguments<'_>) -> Result {
     // Only the repository is accessible, so its root is the root of every path.
-    Ok(HclValue::Text(given.text(0)?.into_owned()))
+    Ok(HclValue::Text(args.text(0)?.into_owned()))
 }
 
-pub(super) fn basename(given: &CallArguments<'_>) -> Result {
-    let path = given.text(0)?;
+pub(super) fn basename(args: &CallArguments<'_>) -> Result {
+    let path = args.text(0)?;
     let trimmed = path.trim_end_matches('/');
     Ok(HclValue::from(match trimmed.rsplit('/').next() {
         _ if path.is_empty() => ".",
@@ -24,8 +24,8 @@ pub(super) fn basename(given: &CallArguments<'_>) -> Result {
     }))
 }
 
-pub(super) fn dirname(given: &CallArguments<'_>) -> Result {
-    let path = given.text(0)?;
+pub(super) fn dirname(args: &CallArguments<'_>) -> Result {
+    let path = args.text(0)?;
     Ok(HclValue::from(match path.rsplit_once('/') {
         None => ".".to_owned(),
         Some((folder, _)) if folder.trim_matches('/').is_empty() && path.starts_with('/') => {
@@ -48,40 +48,42 @@ pub(super) fn dirname(given: &CallArguments<'_>) -> Result {
 
 /// Returns the path unchanged; its consumer reports that a home directory is outside the
 /// repository.
-pub(super) fn pathexpand(given: &CallArguments<'_>) -> Result {
-    Ok(HclValue::Text(given.text(0)?.into_owned()))
+pub(super) fn pathexpand(args: &CallArguments<'_>) -> Result {
+    Ok(HclValue::Text(args.text(0)?.into_owned()))
 }
 
-pub(super) fn file(given: &CallArguments<'_>) -> Result {
-    let written = given.text(0)?;
-    if written.starts_with(['/', '~']) {
-        let wait = DeferredReference::Outside(format!("file({written:?})"));
+pub(super) fn file(args: &CallArguments<'_>) -> Result {
+    let raw_path = args.text(0)?;
+    if raw_path.starts_with(['/', '~']) {
+        let wait = DeferredReference::Outside(format!("file({raw_path:?})"));
         return Ok(HclValue::Later(DeferredValue::of(wait)));
     }
-    read_text(given.1, &given.text(0)?).map(HclValue::Text)
+    read_text(args.1, &args.text(0)?).map(HclValue::Text)
 }
 
-pub(super) fn filebase64(given: &CallArguments<'_>) -> Result {
-    let bytes = read(given.1, &given.text(0)?)?;
+pub(super) fn filebase64(args: &CallArguments<'_>) -> Result {
+    let bytes = read(args.1, &args.text(0)?)?;
     Ok(HclValue::Text(STANDARD.encode(bytes)))
 }
 
-pub(super) fn fileexists(given: &CallArguments<'_>) -> Result {
-    let found = path(given.1, &given.text(0)?);
-    let kind = found.ok().and_then(|found| given.1.files.kind(&found));
+pub(super) fn fileexists(args: &CallArguments<'_>) -> Result {
+    let resolved_path = path(args.1, &args.text(0)?);
+    let kind = resolved_path
+        .ok()
+        .and_then(|resolved_path| args.1.files.kind(&resolved_path));
     Ok(HclValue::Bool(kind == Some(FileKind::File)))
 }
 
 /// The files below a directory that match a pattern, relative to that directory.
-pub(super) fn fileset(given: &CallArguments<'_>) -> Result {
-    let folder = path(given.1, &given.text(0)?)?;
-    let pattern = given.text(1)?;
+pub(super) fn fileset(args: &CallArguments<'_>) -> Result {
+    let folder = path(args.1, &args.text(0)?)?;
+    let pattern = args.text(1)?;
     let inside = if folder.is_empty() {
         0
     } else {
         folder.len() + 1
     };
-    let files = given.1.files.below(&folder);
+    let files = args.1.files.below(&folder);
     let names = files.iter().filter_map(|file| file.get(inside..));
     let matching = names.filter(|name| oast_model::pipeline::rules::glob_matches(&pattern, name));
     Ok(HclValue::List(matching.map(HclValue::from).collect()))

@@ -10,23 +10,23 @@ const WIDTH_MAX: usize = 4096;
 /// Memory limit of a compiled regular expression.
 const REGEX_BYTES_MAX: usize = 1 << 20;
 
-fn map_text(given: &CallArguments<'_>, change: impl FnOnce(&str) -> String) -> Result {
-    let changed = change(&given.text(0)?);
+fn map_text(args: &CallArguments<'_>, change: impl FnOnce(&str) -> String) -> Result {
+    let changed = change(&args.text(0)?);
     check_length(changed.len())?;
     Ok(HclValue::Text(changed))
 }
 
-pub(super) fn lower(given: &CallArguments<'_>) -> Result {
-    map_text(given, str::to_lowercase)
+pub(super) fn lower(args: &CallArguments<'_>) -> Result {
+    map_text(args, str::to_lowercase)
 }
 
-pub(super) fn upper(given: &CallArguments<'_>) -> Result {
-    map_text(given, str::to_uppercase)
+pub(super) fn upper(args: &CallArguments<'_>) -> Result {
+    map_text(args, str::to_uppercase)
 }
 
 /// The first letter of each word in upper case.
-pub(super) fn title(given: &CallArguments<'_>) -> Result {
-    map_text(given, |text| {
+pub(super) fn title(args: &CallArguments<'_>) -> Result {
+    map_text(args, |text| {
         let mut begins = true;
         let mut title = String::with_capacity(text.len());
         for c in text.chars() {
@@ -41,64 +41,64 @@ pub(super) fn title(given: &CallArguments<'_>) -> Result {
     })
 }
 
-pub(super) fn strrev(given: &CallArguments<'_>) -> Result {
-    map_text(given, |text| text.chars().rev().collect())
+pub(super) fn strrev(args: &CallArguments<'_>) -> Result {
+    map_text(args, |text| text.chars().rev().collect())
 }
 
-pub(super) fn chomp(given: &CallArguments<'_>) -> Result {
-    map_text(given, |text| text.trim_end_matches(['\n', '\r']).to_owned())
+pub(super) fn chomp(args: &CallArguments<'_>) -> Result {
+    map_text(args, |text| text.trim_end_matches(['\n', '\r']).to_owned())
 }
 
-pub(super) fn trimspace(given: &CallArguments<'_>) -> Result {
-    map_text(given, |text| text.trim().to_owned())
+pub(super) fn trimspace(args: &CallArguments<'_>) -> Result {
+    map_text(args, |text| text.trim().to_owned())
 }
 
-pub(super) fn trim(given: &CallArguments<'_>) -> Result {
-    let cut = given.text(1)?;
-    map_text(given, |text| {
+pub(super) fn trim(args: &CallArguments<'_>) -> Result {
+    let cut = args.text(1)?;
+    map_text(args, |text| {
         text.trim_matches(|c| cut.contains(c)).to_owned()
     })
 }
 
-pub(super) fn trimprefix(given: &CallArguments<'_>) -> Result {
-    let prefix = given.text(1)?;
-    map_text(given, |text| {
+pub(super) fn trimprefix(args: &CallArguments<'_>) -> Result {
+    let prefix = args.text(1)?;
+    map_text(args, |text| {
         text.strip_prefix(prefix.as_ref())
             .unwrap_or(text)
             .to_owned()
     })
 }
 
-pub(super) fn trimsuffix(given: &CallArguments<'_>) -> Result {
-    let suffix = given.text(1)?;
-    map_text(given, |text| {
+pub(super) fn trimsuffix(args: &CallArguments<'_>) -> Result {
+    let suffix = args.text(1)?;
+    map_text(args, |text| {
         text.strip_suffix(suffix.as_ref())
             .unwrap_or(text)
             .to_owned()
     })
 }
 
-pub(super) fn startswith(given: &CallArguments<'_>) -> Result {
+pub(super) fn startswith(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Bool(
-        given.text(0)?.starts_with(given.text(1)?.as_ref()),
+        args.text(0)?.starts_with(args.text(1)?.as_ref()),
     ))
 }
 
-pub(super) fn endswith(given: &CallArguments<'_>) -> Result {
+pub(super) fn endswith(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Bool(
-        given.text(0)?.ends_with(given.text(1)?.as_ref()),
+        args.text(0)?.ends_with(args.text(1)?.as_ref()),
     ))
 }
 
-pub(super) fn strcontains(given: &CallArguments<'_>) -> Result {
+pub(super) fn strcontains(args: &CallArguments<'_>) -> Result {
     Ok(HclValue::Bool(
-        given.text(0)?.contains(given.text(1)?.as_ref()),
+        args.text(0)?.contains(args.text(1)?.as_ref()),
     ))
 }
 
 /// Restricts a string to the characters allowed in an Azure resource name.
-pub(super) fn clean_resource_name(given: &CallArguments<'_>) -> Result {
-    map_text(given, clean)
+pub(super) fn clean_resource_name(args: &CallArguments<'_>) -> Result {
+    map_text(args, clean)
 }
 
 /// Everything but letters, digits, `-`, `_` and `.` becomes `-`.
@@ -109,9 +109,9 @@ pub fn clean(text: &str) -> String {
         .collect()
 }
 
-pub(super) fn substr(given: &CallArguments<'_>) -> Result {
-    let text = given.text(0)?;
-    let (from, length) = (given.integer(1)?, given.integer(2)?);
+pub(super) fn substr(args: &CallArguments<'_>) -> Result {
+    let text = args.text(0)?;
+    let (from, length) = (args.integer(1)?, args.integer(2)?);
     let count = i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
     let from = if from < 0 {
         (count + from).max(0)
@@ -125,9 +125,9 @@ pub(super) fn substr(given: &CallArguments<'_>) -> Result {
     ))
 }
 
-pub(super) fn indent(given: &CallArguments<'_>) -> Result {
-    let blanks = usize::try_from(given.integer(0)?).unwrap_or(0);
-    let text = given.text(1)?;
+pub(super) fn indent(args: &CallArguments<'_>) -> Result {
+    let blanks = usize::try_from(args.integer(0)?).unwrap_or(0);
+    let text = args.text(1)?;
     let lines = text.matches('\n').count();
     check_length(text.len().saturating_add(blanks.saturating_mul(lines)))?;
     Ok(HclValue::Text(
@@ -135,8 +135,8 @@ pub(super) fn indent(given: &CallArguments<'_>) -> Result {
     ))
 }
 
-pub(super) fn split(given: &CallArguments<'_>) -> Result {
-    let (by, text) = (given.text(0)?, given.text(1)?);
+pub(super) fn split(args: &CallArguments<'_>) -> Result {
+    let (by, text) = (args.text(0)?, args.text(1)?);
     let parts: Vec<HclValue> = match (by.as_ref(), text.as_ref()) {
         ("", text) => text
             .chars()
@@ -149,11 +149,11 @@ pub(super) fn split(given: &CallArguments<'_>) -> Result {
 }
 
 /// `join(", ", list, list...)`
-pub(super) fn join(given: &CallArguments<'_>) -> Result {
-    let by = given.text(0)?;
+pub(super) fn join(args: &CallArguments<'_>) -> Result {
+    let by = args.text(0)?;
     let mut all = Vec::new();
-    for at in 1..given.0.len() {
-        all.extend(given.texts(at)?);
+    for at in 1..args.0.len() {
+        all.extend(args.texts(at)?);
     }
     let length: usize = all
         .iter()
@@ -164,29 +164,35 @@ pub(super) fn join(given: &CallArguments<'_>) -> Result {
 }
 
 /// Replaces literal text. `regex_replace` handles patterns.
-pub(super) fn replace(given: &CallArguments<'_>) -> Result {
-    let (text, old, new) = (given.text(0)?, given.text(1)?, given.text(2)?);
-    let found = if old.is_empty() {
+pub(super) fn replace(args: &CallArguments<'_>) -> Result {
+    let (text, old, new) = (args.text(0)?, args.text(1)?, args.text(2)?);
+    let match_count = if old.is_empty() {
         text.len() + 1
     } else {
         text.matches(old.as_ref()).count()
     };
-    check_length(text.len().saturating_add(found.saturating_mul(new.len())))?;
+    check_length(
+        text.len()
+            .saturating_add(match_count.saturating_mul(new.len())),
+    )?;
     Ok(HclValue::Text(text.replace(old.as_ref(), &new)))
 }
 
-pub(super) fn regex_replace(given: &CallArguments<'_>) -> Result {
-    replaced(&given.text(0)?, &given.text(1)?, &given.text(2)?)
+pub(super) fn regex_replace(args: &CallArguments<'_>) -> Result {
+    replaced(&args.text(0)?, &args.text(1)?, &args.text(2)?)
 }
 
 fn replaced(text: &str, pattern: &str, new: &str) -> Result {
     let regex = compile_regex(pattern)?;
-    let found = regex.find_iter(text).count();
+    let match_count = regex.find_iter(text).count();
     // A group reference in the replacement expands to at most the whole input.
     let longest = new
         .len()
         .saturating_add(new.matches('$').count().saturating_mul(text.len()));
-    check_length(text.len().saturating_add(found.saturating_mul(longest)))?;
+    check_length(
+        text.len()
+            .saturating_add(match_count.saturating_mul(longest)),
+    )?;
     Ok(HclValue::Text(regex.replace_all(text, new).into_owned()))
 }
 
@@ -228,8 +234,8 @@ pub fn compile_regex(pattern: &str) -> Result<Regex> {
 
 /// Named groups as an object, numbered ones as a list, else the whole match.
 fn groups(regex: &Regex, captures: &::regex::Captures<'_>) -> HclValue {
-    let text = |found: Option<::regex::Match<'_>>| {
-        found.map_or(HclValue::Null, |found| found.as_str().into())
+    let text = |group: Option<::regex::Match<'_>>| {
+        group.map_or(HclValue::Null, |group| group.as_str().into())
     };
     let names: Vec<&str> = regex.capture_names().flatten().collect();
     if !names.is_empty() {
@@ -248,17 +254,17 @@ fn groups(regex: &Regex, captures: &::regex::Captures<'_>) -> HclValue {
     text(captures.get(0))
 }
 
-pub(super) fn regex(given: &CallArguments<'_>) -> Result {
-    let (pattern, text) = (given.text(0)?, given.text(1)?);
+pub(super) fn regex(args: &CallArguments<'_>) -> Result {
+    let (pattern, text) = (args.text(0)?, args.text(1)?);
     let regex = compile_regex(&pattern)?;
-    let found = regex
+    let value = regex
         .captures(&text)
         .map(|captures| groups(&regex, &captures));
-    found.ok_or_else(|| format!("nothing in {:?} matches {pattern:?}", shortened(&text)))
+    value.ok_or_else(|| format!("nothing in {:?} matches {pattern:?}", shortened(&text)))
 }
 
-pub(super) fn regexall(given: &CallArguments<'_>) -> Result {
-    let (pattern, text) = (given.text(0)?, given.text(1)?);
+pub(super) fn regexall(args: &CallArguments<'_>) -> Result {
+    let (pattern, text) = (args.text(0)?, args.text(1)?);
     let regex = compile_regex(&pattern)?;
     let all = regex
         .captures_iter(&text)
@@ -270,14 +276,14 @@ fn shortened(text: &str) -> String {
     text.chars().take(60).collect()
 }
 
-pub(super) fn format(given: &CallArguments<'_>) -> Result {
-    formatted(&given.text(0)?, &given.0[1..]).map(HclValue::Text)
+pub(super) fn format(args: &CallArguments<'_>) -> Result {
+    formatted(&args.text(0)?, &args.0[1..]).map(HclValue::Text)
 }
 
 /// `format` for each item of the lists among the arguments.
-pub(super) fn formatlist(given: &CallArguments<'_>) -> Result {
-    let pattern = given.text(0)?;
-    let arguments = &given.0[1..];
+pub(super) fn formatlist(args: &CallArguments<'_>) -> Result {
+    let pattern = args.text(0)?;
+    let arguments = &args.0[1..];
     let lengths = arguments.iter().filter_map(|value| match value {
         HclValue::List(items) => Some(items.len()),
         _ => None,

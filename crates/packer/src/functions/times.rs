@@ -48,8 +48,8 @@ pub fn rfc3339(now: Timestamp) -> String {
     format_go_layout(&now.to_zoned(TimeZone::UTC), "2006-01-02T15:04:05Z07:00")
 }
 
-pub(super) fn timestamp(given: &CallArguments<'_>) -> Result {
-    Ok(HclValue::Text(rfc3339(given.1.now)))
+pub(super) fn timestamp(args: &CallArguments<'_>) -> Result {
+    Ok(HclValue::Text(rfc3339(args.1.now)))
 }
 
 /// Parses a time and keeps its zone offset.
@@ -72,9 +72,9 @@ fn parse(text: &str) -> Result<Zoned> {
     Ok(time.to_zoned(zone))
 }
 
-pub(super) fn timeadd(given: &CallArguments<'_>) -> Result {
-    let time = parse(&given.text(0)?)?;
-    let length = given.text(1)?;
+pub(super) fn timeadd(args: &CallArguments<'_>) -> Result {
+    let time = parse(&args.text(0)?)?;
+    let length = args.text(1)?;
     let length =
         duration(&length).ok_or_else(|| format!("{length:?} is not a duration such as 1h30m"))?;
     let sum = time
@@ -122,9 +122,9 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
 }
 
 /// Packer's `formatdate`, with formats such as `YYYY-MM-DD` and literal text in quotes.
-pub(super) fn formatdate(given: &CallArguments<'_>) -> Result {
-    let form = given.text(0)?;
-    let time = parse(&given.text(1)?)?;
+pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
+    let form = args.text(0)?;
+    let time = parse(&args.text(1)?)?;
     let hour12 = (time.hour() + 11) % 12 + 1;
     let mut text = String::new();
     let mut rest = form.as_ref();
@@ -196,13 +196,13 @@ fn zone(time: &Zoned, between: &str) -> String {
 }
 
 /// The time in a Go layout, or in RFC 3339 if no layout is given.
-pub(super) fn isotime(given: &CallArguments<'_>) -> Result {
-    let form = match given.0 {
-        [] => return timestamp(given),
-        _ => given.text(0)?,
+pub(super) fn isotime(args: &CallArguments<'_>) -> Result {
+    let form = match args.0 {
+        [] => return timestamp(args),
+        _ => args.text(0)?,
     };
     Ok(HclValue::Text(format_go_layout(
-        &given.1.now.to_zoned(TimeZone::UTC),
+        &args.1.now.to_zoned(TimeZone::UTC),
         &form,
     )))
 }
@@ -262,9 +262,9 @@ pub fn format_go_layout(time: &Zoned, form: &str) -> String {
 }
 
 /// The time in a C format such as `%Y-%m-%d`.
-pub(super) fn strftime(given: &CallArguments<'_>) -> Result {
-    let form = given.text(0)?;
-    let time = given.1.now.to_zoned(TimeZone::UTC);
+pub(super) fn strftime(args: &CallArguments<'_>) -> Result {
+    let form = args.text(0)?;
+    let time = args.1.now.to_zoned(TimeZone::UTC);
     let text = jiff::fmt::strtime::format(form.as_bytes(), &time);
     text.map(HclValue::Text)
         .map_err(|err| format!("{form:?} is not a valid time format: {err}"))

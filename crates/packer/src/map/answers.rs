@@ -157,14 +157,14 @@ pub(super) fn text_of(
 }
 
 /// Completes a locale: `en_US` becomes `en_US.UTF-8`. A language alone is ignored.
-pub(super) fn locale(written: &str) -> Option<String> {
-    if is_builtin_locale(written) {
-        return Some(written.to_owned());
+pub(super) fn locale(raw_locale: &str) -> Option<String> {
+    if is_builtin_locale(raw_locale) {
+        return Some(raw_locale.to_owned());
     }
-    let is_known = written.contains('_') && !has_placeholder(written);
-    is_known.then(|| match written.contains('.') {
-        true => written.to_owned(),
-        false => format!("{written}.UTF-8"),
+    let is_known = raw_locale.contains('_') && !has_placeholder(raw_locale);
+    is_known.then(|| match raw_locale.contains('.') {
+        true => raw_locale.to_owned(),
+        false => format!("{raw_locale}.UTF-8"),
     })
 }
 
@@ -384,7 +384,7 @@ impl InstallerAnswers {
     pub(super) fn part(
         mut self,
         mapper: &mut BuildMapper<'_>,
-        told: &BlockSettings,
+        settings: &BlockSettings,
         kind: &str,
         seed: &SeedFile,
     ) -> TemplatePart {
@@ -430,7 +430,11 @@ impl InstallerAnswers {
                 run.machine = true;
                 run.timeout = PATIENCE;
                 let name = format!("apply {file}");
-                PartOutcome::Steps(vec![mapper.step(told, Some(name), StepAction::Run(run))])
+                PartOutcome::Steps(vec![mapper.step(
+                    settings,
+                    Some(name),
+                    StepAction::Run(run),
+                )])
             }
         };
         TemplatePart {
@@ -614,10 +618,10 @@ impl WrittenFile {
     fn script(&self, text: &mut String) {
         let path = quoted(&self.path);
         let how = if self.is_appended { ">>" } else { ">" };
-        let written = std::str::from_utf8(&self.content);
-        let written = written.ok().filter(|text| !text.contains('\0'));
-        let content = match written {
-            Some(written) if !self.is_gzip => format!("printf '%s' {}", quoted(written)),
+        let script_text = std::str::from_utf8(&self.content);
+        let script_text = script_text.ok().filter(|text| !text.contains('\0'));
+        let content = match script_text {
+            Some(script_text) if !self.is_gzip => format!("printf '%s' {}", quoted(script_text)),
             _ => {
                 let unpack = if self.is_gzip { " | gzip -d" } else { "" };
                 let content = BASE64.encode(&self.content);

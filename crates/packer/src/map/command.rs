@@ -49,7 +49,7 @@ fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<b
     if depth > DEPTH_MAX {
         return Err("commands are nested too deeply".to_owned());
     }
-    let mut found = false;
+    let mut has_script = false;
     for single in commands(command)? {
         let mut stages = single.split(|token| *token == ShellToken::Pipe);
         let last = stages.next_back().unwrap_or_default();
@@ -77,11 +77,11 @@ fn walk(command: &str, execution: &mut ExecuteCommand, depth: usize) -> Result<b
             | ["sync"]
             | ["sleep", _]
             | ["." | "source", FILE] => {}
-            words if found => return Err(format!("`{}` comes after the script", words[0])),
-            words => found = run(words, execution, depth)?,
+            words if has_script => return Err(format!("`{}` comes after the script", words[0])),
+            words => has_script = run(words, execution, depth)?,
         }
     }
-    Ok(found)
+    Ok(has_script)
 }
 
 fn run(words: &[&str], execution: &mut ExecuteCommand, depth: usize) -> Result<bool, String> {

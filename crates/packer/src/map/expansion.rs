@@ -70,8 +70,10 @@ impl JsonExpansion<'_> {
             HclValue::List(items) => items.iter_mut().for_each(|item| self.expand(item)),
             // The keys of `override` are names of builds. Its values are expanded when they are read.
             HclValue::Object(items) => {
-                let named = std::mem::take(items).into_iter();
-                *items = named.map(|(name, item)| (self.text(&name), item)).collect();
+                let old_items = std::mem::take(items).into_iter();
+                *items = old_items
+                    .map(|(name, item)| (self.text(&name), item))
+                    .collect();
             }
             _ => {}
         }

@@ -27,21 +27,21 @@ fn installed_release(url: &str) -> Option<(BaseDistribution, &'static str)> {
 /// `first`.
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     urls: &[String],
     first: &mut Option<TemplatePart>,
 ) -> MapResult<BaseImage> {
     let Some((distribution, release)) = urls.iter().find_map(|url| installed_release(url)) else {
-        return iso::map(mapper, told, urls);
+        return iso::map(mapper, settings, urls);
     };
-    let typed = boot_command_text(mapper, told)?;
+    let typed = boot_command_text(mapper, settings)?;
     let usual = match distribution {
         BaseDistribution::Ubuntu => "user-data",
         _ => "preseed.cfg",
     };
     let (folder, name) = answer_file_location(&typed, SERVER).unwrap_or_default();
     let name = if name.is_empty() { usual } else { name };
-    let Some(seed) = seed::find(mapper, told, name, Some(folder))? else {
+    let Some(seed) = seed::find(mapper, settings, name, Some(folder))? else {
         let message = format!(
             "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
         );
@@ -49,7 +49,7 @@ pub(super) fn map(
             "`from: {}-{release}` next to `packer:` starts from that system, built from its packages",
             distribution.as_str()
         );
-        return Err(mapper.refuse(told.span, message, hint));
+        return Err(mapper.refuse(settings.span, message, hint));
     };
     let answers = match distribution {
         BaseDistribution::Ubuntu => seed
@@ -61,7 +61,7 @@ pub(super) fn map(
         Ok(mut answers) => {
             // The base is already built from the newest packages.
             answers.is_updated = false;
-            answers.part(mapper, told, "installer", &seed)
+            answers.part(mapper, settings, "installer", &seed)
         }
         Err(_) => seed.part("installer", PartOutcome::Refused),
     });
@@ -72,9 +72,9 @@ pub(super) fn map(
 }
 
 /// The text that `boot_command` types.
-fn boot_command_text(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<String> {
+fn boot_command_text(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<String> {
     let mut lines = String::new();
-    for line in mapper.list(told, "boot_command")? {
+    for line in mapper.list(settings, "boot_command")? {
         lines += &text_of(mapper, &line.value, line.span, &FIELDS)?;
     }
     Ok(without_keys(&lines))

@@ -20,19 +20,19 @@ impl PlayInventory {
     /// Reads a provisioner's settings. Returns `None` if the farm accepts no inventories yet.
     pub(super) fn read(
         mapper: &mut BuildMapper<'_>,
-        told: &BlockSettings,
+        settings: &BlockSettings,
     ) -> MapResult<Option<Self>> {
         if !mapper.has_logins {
             return Ok(None);
         }
-        let host = match told.label.as_str() {
+        let host = match settings.label.as_str() {
             "ansible-local" => Some("127.0.0.1".to_owned()),
-            _ => mapper.text(told, "host_alias")?,
+            _ => mapper.text(settings, "host_alias")?,
         };
         let host = host.filter(|host| !host.is_empty());
         let host = host.unwrap_or_else(|| ALIAS.to_owned());
-        let mut groups = mapper.texts(told, "groups")?;
-        for list in mapper.texts(told, "inventory_groups")? {
+        let mut groups = mapper.texts(settings, "groups")?;
+        for list in mapper.texts(settings, "inventory_groups")? {
             groups.extend(list.split(',').map(|group| group.trim().to_owned()));
         }
         groups.retain(|group| !group.is_empty());
@@ -43,7 +43,7 @@ impl PlayInventory {
         Ok(Some(Self {
             host,
             groups,
-            empty_groups: mapper.texts(told, "empty_groups")?,
+            empty_groups: mapper.texts(settings, "empty_groups")?,
         }))
     }
 

@@ -47,13 +47,13 @@ const TEXT_MAX: usize = 256 << 10;
 /// Maps the source to a disk that its installer creates.
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     urls: &[String],
 ) -> MapResult<BaseImage> {
-    check_supported(mapper, told)?;
-    let disc = disc(mapper, told, urls)?;
+    check_supported(mapper, settings)?;
+    let disc = disc(mapper, settings, urls)?;
     let mut keys = Vec::new();
-    for line in mapper.list(told, "boot_command")? {
+    for line in mapper.list(settings, "boot_command")? {
         let text = mapper.text_of(&line.value, line.span, &FIELDS)?;
         if let Err(why) = keystrokes::parse_keystrokes(&text) {
             let message = format!("`boot_command` {why}");
@@ -67,24 +67,24 @@ pub(super) fn map(
     }
     let typed = without_keys(&keys.concat());
     let answers = match typed.contains(SERVER) {
-        true => folder(mapper, told)?,
+        true => folder(mapper, settings)?,
         false => None,
     };
-    let mut texts = contents(mapper, told, "http_content")?;
-    let on_disk = small_disk(mapper, told)?;
+    let mut texts = contents(mapper, settings, "http_content")?;
+    let on_disk = small_disk(mapper, settings)?;
     let label = match on_disk.is_empty() {
         true => None,
-        false => Some(label(mapper, told)?),
+        false => Some(label(mapper, settings)?),
     };
     texts.extend(on_disk);
-    let served = answer_file(mapper, told, &typed)?;
-    let said = served.iter().map(|(_, text)| text).chain(texts.values());
-    if !said.chain([&typed]).any(|text| restarts(text)) {
+    let served = answer_file(mapper, settings, &typed)?;
+    let all_texts = served.iter().map(|(_, text)| text).chain(texts.values());
+    if !all_texts.chain([&typed]).any(|text| restarts(text)) {
         let message = "neither the boot command nor the served files reboot the VM after installation, so the provisioners would run in the ISO's live system";
         let hint = "end the installation with `reboot`, or set another base with `from:` next to `packer:`";
-        return Err(mapper.refuse(told.span, message, hint));
+        return Err(mapper.refuse(settings.span, message, hint));
     }
-    let drive = arguments::drive(mapper, told)?;
+    let drive = arguments::drive(mapper, settings)?;
     let target = InstallerTarget {
         disc: urls.first().map_or("", String::as_str),
         disk: match drive {
@@ -92,18 +92,18 @@ pub(super) fn map(
             DriveInterface::Sata => "sda",
         },
     };
-    ensure_layout(mapper, told, &mut texts, served, target)?;
+    ensure_layout(mapper, settings, &mut texts, served, target)?;
     let installation = IsoInstallation {
         disc,
         keys,
-        wait: length(mapper, told, "boot_wait")?.unwrap_or(INSTALLER_WAIT),
+        wait: length(mapper, settings, "boot_wait")?.unwrap_or(INSTALLER_WAIT),
         answers,
         texts,
         label,
-        firmware: arguments::firmware(mapper, told),
+        firmware: arguments::firmware(mapper, settings),
         drive,
-        memory: memory(mapper, told)?,
-        timeout: timeout(mapper, told)?,
+        memory: memory(mapper, settings)?,
+        timeout: timeout(mapper, settings)?,
     };
     Ok(BaseImage::File(BaseFile {
         format: FileFormat::Disk,
@@ -112,62 +112,64 @@ pub(super) fn map(
 }
 
 /// Rejects features that the worker's VMs lack.
-fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<()> {
+fn check_supported(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<()> {
     if mapper.os == OsFamily::Windows {
         let message =
             "this source runs a Windows installer, but Windows images can be baked only on Azure";
-        return Err(mapper.refuse(told.span, message, FROM));
+        return Err(mapper.refuse(settings.span, message, FROM));
     }
-    if arch(told) == Arch::Arm64 {
+    if arch(settings) == Arch::Arm64 {
         let message = "this source runs an arm64 installer, but installer VMs are amd64";
-        return Err(mapper.refuse(told.span, message, FROM));
+        return Err(mapper.refuse(settings.span, message, FROM));
     }
     for name in ["floppy_files", "floppy_dirs", "floppy_content"] {
-        let span = told.get(name).map(|setting| setting.span);
+        let span = settings.get(name).map(|setting| setting.span);
         if let Some(span) = span
-            && !mapper.texts(told, name).unwrap_or_default().is_empty()
+            && !mapper.texts(settings, name).unwrap_or_default().is_empty()
         {
             let message = format!("`{name}`: installer VMs have no floppy drive");
             return Err(mapper.refuse(span, message, "serve the files with `http_directory`"));
         }
     }
-    arguments::check_supported(mapper, told)
+    arguments::check_supported(mapper, settings)
 }
 
 fn disc(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     urls: &[String],
 ) -> MapResult<FilePlace> {
     let span = ["iso_url", "iso_urls"]
         .iter()
-        .find_map(|name| told.get(name))
-        .map_or(told.span, |setting| setting.span);
+        .find_map(|name| settings.get(name))
+        .map_or(settings.span, |setting| setting.span);
     if let Some(place) = urls.iter().find_map(|url| mapper.downloads.get(url)) {
         return Ok(place.clone());
     }
     let is_web = |url: &&String| url.starts_with("https://") || url.starts_with("http://");
     if let Some(url) = urls.iter().find(|url| is_web(url) || url.contains("${")) {
-        let written = mapper.text(told, "iso_checksum")?.unwrap_or_default();
-        let checksum = checksum_of(mapper, told, url, &written)?;
+        let raw_text = mapper.text(settings, "iso_checksum")?.unwrap_or_default();
+        let checksum = checksum_of(mapper, settings, url, &raw_text)?;
         return Ok(FilePlace::Url {
             url: url.clone(),
             checksum,
         });
     }
-    let Some(written) = urls.first() else {
-        return Err(mapper.refuse(told.span, "this source has no `iso_url`", FROM));
+    let Some(raw_text) = urls.first() else {
+        return Err(mapper.refuse(settings.span, "this source has no `iso_url`", FROM));
     };
-    local(mapper, written, span)
+    local(mapper, raw_text, span)
 }
 
 /// The directory of the commit that Packer's HTTP server serves.
-fn folder(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<Option<String>> {
-    let Some(written) = mapper.text(told, "http_directory")? else {
+fn folder(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<Option<String>> {
+    let Some(raw_path) = mapper.text(settings, "http_directory")? else {
         return Ok(None);
     };
-    let span = told.get("http_directory").map_or(told.span, |s| s.span);
-    let (path, _) = mapper.path(&written, span)?;
+    let span = settings
+        .get("http_directory")
+        .map_or(settings.span, |s| s.span);
+    let (path, _) = mapper.path(&raw_path, span)?;
     Ok(Some(match path.is_empty() {
         true => ".".to_owned(),
         false => path,
@@ -177,11 +179,11 @@ fn folder(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<Optio
 /// Files whose contents are inline in the template.
 fn contents(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     name: &str,
 ) -> MapResult<BTreeMap<String, String>> {
     let mut texts = BTreeMap::new();
-    let Some(setting) = told.get(name).cloned() else {
+    let Some(setting) = settings.get(name).cloned() else {
         return Ok(texts);
     };
     if let HclValue::Object(files) = &setting.value {
@@ -201,14 +203,14 @@ fn contents(
 /// The files of the small disk, by path.
 fn small_disk(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<BTreeMap<String, String>> {
-    let mut texts = contents(mapper, told, "cd_content")?;
-    for file in mapper.list(told, "cd_files")? {
-        let written = mapper.text_of(&file.value, file.span, &[])?;
-        let (path, inside) = match written.strip_suffix("/*") {
+    let mut texts = contents(mapper, settings, "cd_content")?;
+    for file in mapper.list(settings, "cd_files")? {
+        let raw_path = mapper.text_of(&file.value, file.span, &[])?;
+        let (path, inside) = match raw_path.strip_suffix("/*") {
             Some(folder) => (mapper.path(folder, file.span)?.0, true),
-            None => (mapper.path(&written, file.span)?.0, false),
+            None => (mapper.path(&raw_path, file.span)?.0, false),
         };
         let top = match inside {
             true => path.clone(),
@@ -241,14 +243,14 @@ fn small_text(mapper: &mut BuildMapper<'_>, path: &str, span: HclSpan) -> MapRes
     })
 }
 
-fn label(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<String> {
-    let label = mapper.text(told, "cd_label")?;
+fn label(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<String> {
+    let label = mapper.text(settings, "cd_label")?;
     let label = label.unwrap_or_else(|| LABEL.to_owned());
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     if (1..=LABEL_MAX).contains(&label.len()) && label.chars().all(is_plain) {
         return Ok(label);
     }
-    let span = told.get("cd_label").map_or(told.span, |s| s.span);
+    let span = settings.get("cd_label").map_or(settings.span, |s| s.span);
     let message = format!("`cd_label` is {label:?}");
     let hint = format!("the CD's label can have at most {LABEL_MAX} letters and digits");
     Err(mapper.refuse(span, message, hint))
@@ -257,7 +259,7 @@ fn label(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<String
 /// The answer file that the boot command names, if any: its served path and its text.
 fn answer_file(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     typed: &str,
 ) -> MapResult<Option<(String, String)>> {
     // cloud-init is given only a directory.
@@ -269,7 +271,7 @@ fn answer_file(
     let Some((folder, name)) = found.filter(|(_, name)| !name.is_empty()) else {
         return Ok(None);
     };
-    let found = seed::find(mapper, told, name, Some(folder))?;
+    let found = seed::find(mapper, settings, name, Some(folder))?;
     match found {
         Some(seed) => {
             let path = join(folder.trim_start_matches('/'), name);
@@ -280,7 +282,7 @@ fn answer_file(
             let message = format!(
                 "this source sends keystrokes to an installer, and its answers (`{name}`) are not in the repository"
             );
-            Err(mapper.refuse(told.span, message, FROM))
+            Err(mapper.refuse(settings.span, message, FROM))
         }
     }
 }
@@ -289,7 +291,7 @@ fn answer_file(
 /// either unchanged or replaced by a rewritten text.
 fn ensure_layout(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     texts: &mut BTreeMap<String, String>,
     served: Option<(String, String)>,
     target: InstallerTarget<'_>,
@@ -307,7 +309,7 @@ fn ensure_layout(
                     "{path} would put the system on {was}; using a single ext4 file system instead, which steps can change"
                 );
                 let hint = "this is harmless unless programs in the image depend on that layout";
-                let problem = TemplateProblem::refused(told.span, message)
+                let problem = TemplateProblem::refused(settings.span, message)
                     .hint(hint)
                     .warning();
                 mapper.problems.push(problem);
@@ -316,7 +318,7 @@ fn ensure_layout(
             PartitionLayout::Refused(why) => {
                 let message = format!("{path} would put the system on {why}");
                 let hint = "steps can change only ext4; select it in the installer's answers";
-                return Err(mapper.refuse(told.span, message, hint));
+                return Err(mapper.refuse(settings.span, message, hint));
             }
         }
     }
@@ -331,17 +333,17 @@ fn restarts(text: &str) -> bool {
 }
 
 /// The VM's memory. Giving it more than the template requests is harmless.
-fn memory(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<ByteSize> {
-    let mebibytes = mapper.number(told, "memory")?.unwrap_or_default();
-    let wanted = ByteSize::from_bytes(u64::from(mebibytes) << 20);
-    Ok(wanted.max(INSTALLER_MEMORY))
+fn memory(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<ByteSize> {
+    let mebibytes = mapper.number(settings, "memory")?.unwrap_or_default();
+    let size = ByteSize::from_bytes(u64::from(mebibytes) << 20);
+    Ok(size.max(INSTALLER_MEMORY))
 }
 
 /// How long Packer would wait for a login.
-fn timeout(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<TimeSpan> {
+fn timeout(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> MapResult<TimeSpan> {
     let mut longest = INSTALLER_TIMEOUT;
     for name in ["ssh_timeout", "ssh_wait_timeout", "shutdown_timeout"] {
-        longest = longest.max(length(mapper, told, name)?.unwrap_or(longest));
+        longest = longest.max(length(mapper, settings, name)?.unwrap_or(longest));
     }
     Ok(longest)
 }
@@ -349,10 +351,10 @@ fn timeout(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<Time
 /// Reads a duration. A negative one, which makes Packer skip the wait, counts as zero.
 fn length(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     name: &str,
 ) -> MapResult<Option<TimeSpan>> {
-    let Some(text) = mapper.text(told, name)? else {
+    let Some(text) = mapper.text(settings, name)? else {
         return Ok(None);
     };
     if text.starts_with('-') {
@@ -362,7 +364,9 @@ fn length(
         let milliseconds = u64::try_from(length.as_millis()).unwrap_or_default();
         return Ok(Some(TimeSpan::from_millis(milliseconds)));
     }
-    let span = told.get(name).map_or(told.span, |setting| setting.span);
+    let span = settings
+        .get(name)
+        .map_or(settings.span, |setting| setting.span);
     let message = format!("`{name}` is {text:?}, which is not a duration");
     Err(mapper.refuse(span, message, "write it as `10s` or `1h`"))
 }

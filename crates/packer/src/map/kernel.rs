@@ -72,16 +72,16 @@ pub(super) fn warn(mapper: &mut BuildMapper<'_>, span: HclSpan, script: &str, ow
 
 /// The first program of each kind of operation that the script does not also configure for the boot.
 fn operations(script: &str) -> Vec<(&str, KernelOperationKind)> {
-    let mut found: Vec<(&str, KernelOperationKind)> = Vec::new();
+    let mut operations: Vec<(&str, KernelOperationKind)> = Vec::new();
     for (program, arguments) in commands(script) {
         if let Some(kind) = kind_of(program, &arguments)
             && !is_configured(script, kind)
-            && found.iter().all(|(_, known)| *known != kind)
+            && operations.iter().all(|(_, known)| *known != kind)
         {
-            found.push((program, kind));
+            operations.push((program, kind));
         }
     }
-    found
+    operations
 }
 
 fn kind_of(program: &str, arguments: &[&str]) -> Option<KernelOperationKind> {

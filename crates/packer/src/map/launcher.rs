@@ -17,8 +17,11 @@ const SCRIPT_NAME: &str = "script_1000.sh";
 const VARIABLES_NAME: &str = "varfile_1000.sh";
 
 /// The `execute_command` of a provisioner that sets none.
-pub(super) fn default_command(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> &'static str {
-    match mapper.is_true(told, "use_env_var_file") {
+pub(super) fn default_command(
+    mapper: &mut BuildMapper<'_>,
+    settings: &BlockSettings,
+) -> &'static str {
+    match mapper.is_true(settings, "use_env_var_file") {
         true => WITH_FILE,
         false => USUAL,
     }
@@ -63,14 +66,14 @@ impl ScriptLauncher {
     /// Reads a provisioner's settings. `command` has the placeholders of [`super::command`].
     pub(super) fn read(
         mapper: &mut BuildMapper<'_>,
-        told: &BlockSettings,
+        settings: &BlockSettings,
         command: &str,
         variables: &BTreeMap<String, String>,
     ) -> MapResult<Self> {
-        let has_file = mapper.is_true(told, "use_env_var_file");
-        let keeps_files = mapper.is_true(told, "skip_clean");
+        let has_file = mapper.is_true(settings, "use_env_var_file");
+        let keeps_files = mapper.is_true(settings, "skip_clean");
         let mut setting = |name: &str, default: &str| -> MapResult<String> {
-            let text = mapper.text(told, name)?.filter(|text| !text.is_empty());
+            let text = mapper.text(settings, name)?.filter(|text| !text.is_empty());
             Ok(text.unwrap_or_else(|| default.to_owned()))
         };
         let folder = setting("remote_folder", "/tmp")?;

@@ -52,15 +52,15 @@ pub(super) fn choose(
     if mapper.os == OsFamily::Windows {
         return None;
     }
-    let named = ssh_username(mapper, source);
-    mapper.account = named.as_ref().map(|account| account.name.clone());
+    let username = ssh_username(mapper, source);
+    mapper.account = username.as_ref().map(|account| account.name.clone());
     let account = match chosen {
-        Some("root") => return named,
+        Some("root") => return username,
         Some(name) => LoginAccount {
             name: name.to_owned(),
             span: source.span,
         },
-        None => named?,
+        None => username?,
     };
     mapper.account = Some(account.name.clone());
     if mapper.has_logins {
@@ -74,11 +74,11 @@ pub(super) fn choose(
 fn ssh_username(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<LoginAccount> {
     let setting = source.get("ssh_username").cloned()?;
     let was_open = std::mem::replace(&mut mapper.is_open, true);
-    let (known, needs) = (mapper.problems.clone(), mapper.needs.clone());
+    let (saved_problems, needs) = (mapper.problems.clone(), mapper.needs.clone());
     let name = mapper.text_of(&setting.value, setting.span, &[]);
     mapper.is_open = was_open;
     mapper.needs = needs;
-    *mapper.problems = known;
+    *mapper.problems = saved_problems;
     let (name, span) = (name.unwrap_or_default(), setting.span);
     if is_login_name(&name) {
         return Some(LoginAccount { name, span });
@@ -154,12 +154,12 @@ pub(super) fn add_parts(
             provisioning.any(|step| mapper.login.is_some() || is_used(mapper, step, &name));
         if is_needed && !is_there {
             let title = format!("create the account {name}");
-            let mut made = part("account", &name, span, title, creation(mapper, &name));
-            made.notes.push(match mapper.login {
+            let mut account_part = part("account", &name, span, title, creation(mapper, &name));
+            account_part.notes.push(match mapper.login {
                 Some(_) => "provisioners run as this user".to_owned(),
                 None => "Packer logs in as this user, and a step uses the account".to_owned(),
             });
-            parts.insert(first, made);
+            parts.insert(first, account_part);
         }
         let may_exist = mapper.has_logins || (is_needed && !is_there);
         if mapper.removes_login && may_exist {

@@ -42,24 +42,24 @@ fn commands(line: &str) -> impl Iterator<Item = &str> {
 /// Removes a script's waits for results of a boot. Returns `None` if it has no such waits.
 /// `cloud-init status` can stay, because a stand-in program immediately reports completion.
 pub fn without_waits(script: &str) -> Option<String> {
-    let mut kept = String::with_capacity(script.len());
+    let mut output = String::with_capacity(script.len());
     let mut is_inside = false;
-    let mut found = false;
+    let mut has_wait = false;
     for line in script.split_inclusive('\n') {
         let text = line.trim();
         let by_path = without_sudo(text).starts_with('/') && is_status(without_sudo(text));
         if is_inside {
             is_inside = !text.starts_with("done");
         } else if is_loop(text) || by_path {
-            found = true;
+            has_wait = true;
             is_inside = !by_path && !text.starts_with("timeout") && !text.contains("done");
             // The shell requires a command between `then` and `fi`.
-            kept.push_str(":\n");
+            output.push_str(":\n");
         } else {
-            kept.push_str(line);
+            output.push_str(line);
         }
     }
-    found.then_some(kept)
+    has_wait.then_some(output)
 }
 
 /// Whether a script contains a wait that cannot be removed and would never end.

@@ -100,12 +100,12 @@ impl BuildMapper<'_> {
     }
 
     /// Rejects unknown settings.
-    pub(super) fn reject_unknown_settings(&mut self, told: &BlockSettings) -> MapResult<()> {
-        told.ignore(COMMON);
+    pub(super) fn reject_unknown_settings(&mut self, settings: &BlockSettings) -> MapResult<()> {
+        settings.ignore(COMMON);
         let mut result = Ok(());
-        for (name, span) in told.unknown() {
-            let owner = format!("{} `{}`", told.kind, told.label);
-            let near = told.suggestion(&name);
+        for (name, span) in settings.unknown() {
+            let owner = format!("{} `{}`", settings.kind, settings.label);
+            let near = settings.suggestion(&name);
             let problem = TemplateProblem::unknown_key(span, &name, &owner, near.as_deref());
             result = Err(self.problems.push(problem));
         }
@@ -113,9 +113,9 @@ impl BuildMapper<'_> {
     }
 
     /// Whether a provisioner or post-processor applies to this source.
-    pub(super) fn applies_to_source(&self, told: &BlockSettings) -> bool {
+    pub(super) fn applies_to_source(&self, settings: &BlockSettings) -> bool {
         let source = format!("{}.{}", self.kind, self.name);
-        let names_it = |setting: &str| match told.get(setting).map(|setting| &setting.value) {
+        let names_it = |setting: &str| match settings.get(setting).map(|setting| &setting.value) {
             Some(HclValue::List(items)) if !items.is_empty() => {
                 let mut names = items.iter().filter_map(HclValue::to_text);
                 Some(names.any(|name| name == source || name == self.name))
@@ -150,7 +150,7 @@ impl BuildMapper<'_> {
                     })
                 })
             };
-            let known = ActionContext {
+            let context = ActionContext {
                 around: self.around,
                 fields: &fields,
                 variables: self.template.is_json.then_some(&variables),
@@ -158,7 +158,7 @@ impl BuildMapper<'_> {
                 build: Some((self.name, self.kind)),
                 leaves_fields: false,
             };
-            engine::fill(text, known)
+            engine::fill(text, context)
         };
         let filled = match value {
             HclValue::Text(text) => fill(text),
@@ -221,8 +221,8 @@ impl BuildMapper<'_> {
     /// earlier.
     fn report_missing_variable(&mut self, reference: &str) {
         let mut variables = self.template.variables.iter();
-        let named = |name: &str| reference.strip_prefix("var.") == Some(name);
-        let Some(variable) = variables.find(|variable| named(&variable.name)) else {
+        let is_referenced = |name: &str| reference.strip_prefix("var.") == Some(name);
+        let Some(variable) = variables.find(|variable| is_referenced(&variable.name)) else {
             return;
         };
         let name = &variable.name;
@@ -284,8 +284,12 @@ impl BuildMapper<'_> {
     }
 
     /// The text of a setting.
-    pub(super) fn text(&mut self, told: &BlockSettings, name: &str) -> MapResult<Option<String>> {
-        match told.get(name) {
+    pub(super) fn text(
+        &mut self,
+        settings: &BlockSettings,
+        name: &str,
+    ) -> MapResult<Option<String>> {
+        match settings.get(name) {
             None => Ok(None),
             Some(setting) => self.text_of(&setting.value, setting.span, &[]).map(Some),
         }
@@ -294,10 +298,10 @@ impl BuildMapper<'_> {
     /// The values of a setting that is a list, or one value.
     pub(super) fn list(
         &mut self,
-        told: &BlockSettings,
+        settings: &BlockSettings,
         name: &str,
     ) -> MapResult<Vec<BlockSetting>> {
-        let Some(setting) = told.get(name) else {
+        let Some(setting) = settings.get(name) else {
             return Ok(Vec::new());
         };
         let span = setting.span;
@@ -325,8 +329,8 @@ impl BuildMapper<'_> {
     }
 
     /// The texts of a list.
-    pub(super) fn texts(&mut self, told: &BlockSettings, name: &str) -> MapResult<Vec<String>> {
-        let items = self.list(told, name)?;
+    pub(super) fn texts(&mut self, settings: &BlockSettings, name: &str) -> MapResult<Vec<String>> {
+        let items = self.list(settings, name)?;
         items
             .iter()
             .map(|item| self.text_of(&item.value, item.span, &[]))
@@ -334,8 +338,8 @@ impl BuildMapper<'_> {
     }
 
     /// Whether a setting is true.
-    pub(super) fn is_true(&mut self, told: &BlockSettings, name: &str) -> bool {
-        let Some(setting) = told.get(name) else {
+    pub(super) fn is_true(&mut self, settings: &BlockSettings, name: &str) -> bool {
+        let Some(setting) = settings.get(name) else {
             return false;
         };
         let value = self.expand_value(&setting.value, setting.span, &[]);
@@ -348,14 +352,20 @@ impl BuildMapper<'_> {
     }
 
     /// A non-negative integer.
-    pub(super) fn number(&mut self, told: &BlockSettings, name: &str) -> MapResult<Option<u32>> {
-        let Some(text) = self.text(told, name)? else {
+    pub(super) fn number(
+        &mut self,
+        settings: &BlockSettings,
+        name: &str,
+    ) -> MapResult<Option<u32>> {
+        let Some(text) = self.text(settings, name)? else {
             return Ok(None);
         };
         if let Ok(number) = text.parse() {
             return Ok(Some(number));
         }
-        let span = told.get(name).map_or(told.span, |setting| setting.span);
+        let span = settings
+            .get(name)
+            .map_or(settings.span, |setting| setting.span);
         let message = format!("`{name}` must be a whole number, found {text:?}");
         Err(self
             .problems
@@ -363,17 +373,17 @@ impl BuildMapper<'_> {
     }
 
     /// A provisioner's timeout and number of retries.
-    pub(super) fn limits(&mut self, told: &BlockSettings) -> MapResult<(TimeSpan, u32)> {
-        let retries = self.number(told, "max_retries")?.unwrap_or(0);
-        let Some(text) = self.text(told, "timeout")? else {
+    pub(super) fn limits(&mut self, settings: &BlockSettings) -> MapResult<(TimeSpan, u32)> {
+        let retries = self.number(settings, "max_retries")?.unwrap_or(0);
+        let Some(text) = self.text(settings, "timeout")? else {
             return Ok((PATIENCE, retries));
         };
         if self.is_open && text.contains("${") {
             return Ok((PATIENCE, retries));
         }
-        let span = told
+        let span = settings
             .get("timeout")
-            .map_or(told.span, |setting| setting.span);
+            .map_or(settings.span, |setting| setting.span);
         let seconds = duration(&text).and_then(|length| u64::try_from(length.as_secs()).ok());
         let seconds =
             seconds.filter(|seconds| (1..=PATIENCE_MAX.duration().as_secs()).contains(seconds));
@@ -389,19 +399,19 @@ impl BuildMapper<'_> {
     }
 
     /// A file or folder of the repository that a setting names.
-    pub(super) fn path(&mut self, written: &str, span: HclSpan) -> MapResult<(String, FileKind)> {
-        if self.is_open && written.contains("${") {
-            return Ok((written.to_owned(), FileKind::File));
+    pub(super) fn path(&mut self, raw_path: &str, span: HclSpan) -> MapResult<(String, FileKind)> {
+        if self.is_open && raw_path.contains("${") {
+            return Ok((raw_path.to_owned(), FileKind::File));
         }
-        let found = find(self.around.files, self.around.folder, written);
-        let found = found.and_then(|path| {
+        let resolved_path = find(self.around.files, self.around.folder, raw_path);
+        let resolved_path = resolved_path.and_then(|path| {
             let kind = self.around.files.kind(&path);
             kind.map(|kind| (path, kind))
                 .ok_or_else(|| "is not in the repository".to_owned())
         });
-        found.map_err(|why| {
+        resolved_path.map_err(|why| {
             let hint = "files that a step needs must be committed, with paths relative to the template or the repository root";
-            let problem = TemplateProblem::reference(span, format!("`{written}` {why}"));
+            let problem = TemplateProblem::reference(span, format!("`{raw_path}` {why}"));
             self.problems.push(problem.hint(hint))
         })
     }
@@ -446,9 +456,9 @@ impl BuildMapper<'_> {
             );
             problem.severity = found.severity;
             problem.hint = found.hint;
-            let noted = self.problems.push(problem);
+            let error_reported = self.problems.push(problem);
             if found.severity == DiagnosticSeverity::Error {
-                result = Err(noted);
+                result = Err(error_reported);
             }
         }
         result.map(|()| parsed.documents.into_iter().next())
@@ -499,14 +509,14 @@ impl BuildMapper<'_> {
     /// Creates a step with its source location.
     pub(super) fn step(
         &self,
-        told: &BlockSettings,
+        settings: &BlockSettings,
         name: Option<String>,
         action: StepAction,
     ) -> BakeStep {
-        let file = self.files.get(told.span).map(|file| file.name.clone());
+        let file = self.files.get(settings.span).map(|file| file.name.clone());
         BakeStep {
             name,
-            line: u32::try_from(self.files.line(told.span)).unwrap_or(0),
+            line: u32::try_from(self.files.line(settings.span)).unwrap_or(0),
             file,
             ..BakeStep::new(action)
         }

@@ -155,33 +155,33 @@ const QUIET: [&str; 26] = [
 
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     notes: &mut Vec<String>,
 ) -> MapResult<Vec<BakeStep>> {
-    told.ignore(IGNORED);
-    note_replaced_settings(told, notes);
+    settings.ignore(IGNORED);
+    note_replaced_settings(settings, notes);
     let mut wrong = None;
     for (name, hint) in REFUSED {
-        if let Some(span) = told.get(name).map(|setting| setting.span) {
+        if let Some(span) = settings.get(name).map(|setting| setting.span) {
             let usual = name.strip_suffix("_path").unwrap_or_default();
             let is_usual = match name {
                 "groups" | "inventory_groups" => mapper.has_logins,
                 "group_vars" | "host_vars" => {
-                    let written = mapper.text(told, name)?.unwrap_or_default();
-                    is_beside(mapper, told, &written, name)
+                    let raw_text = mapper.text(settings, name)?.unwrap_or_default();
+                    is_beside(mapper, settings, &raw_text, name)
                 }
-                "role_paths" => mapper.texts(told, name)?.iter().all(|path| {
+                "role_paths" => mapper.texts(settings, name)?.iter().all(|path| {
                     let role = path.trim_end_matches('/').rsplit('/').next();
                     let usual = format!("roles/{}", role.unwrap_or_default());
-                    is_beside(mapper, told, path, &usual)
+                    is_beside(mapper, settings, path, &usual)
                 }),
                 // The Ansible in the VM reads it.
                 "inventory_file" if mapper.on_azure => {
-                    let written = text(told, name);
-                    let file = written.rsplit('/').next().unwrap_or_default();
-                    is_beside(mapper, told, &written, file)
+                    let raw_text = text(settings, name);
+                    let file = raw_text.rsplit('/').next().unwrap_or_default();
+                    is_beside(mapper, settings, &raw_text, file)
                 }
-                _ => is_beside(mapper, told, &text(told, name), usual),
+                _ => is_beside(mapper, settings, &text(settings, name), usual),
             };
             if is_usual {
                 continue;
@@ -190,30 +190,30 @@ pub(super) fn map(
             wrong = Some(mapper.refuse(span, message, hint));
         }
     }
-    let Some(playbook) = told.get("playbook_file").cloned() else {
+    let Some(playbook) = settings.get("playbook_file").cloned() else {
         let message = "an `ansible` provisioner needs `playbook_file`";
         return Err(mapper
             .problems
-            .push(TemplateProblem::expression(told.span, message)));
+            .push(TemplateProblem::expression(settings.span, message)));
     };
-    let written = mapper.text_of(&playbook.value, playbook.span, &[])?;
-    let (path, kind) = mapper.path(&written, playbook.span)?;
+    let raw_text = mapper.text_of(&playbook.value, playbook.span, &[])?;
+    let (path, kind) = mapper.path(&raw_text, playbook.span)?;
     if kind == FileKind::Folder {
-        let message = format!("`{written}` is a directory, not a playbook");
+        let message = format!("`{raw_text}` is a directory, not a playbook");
         return Err(mapper
             .problems
             .push(TemplateProblem::expression(playbook.span, message)));
     }
-    let inventory = PlayInventory::read(mapper, told)?;
+    let inventory = PlayInventory::read(mapper, settings)?;
     let names = inventory.as_ref().map(PlayInventory::names);
     check_hosts(mapper, &path, playbook.span, &names.unwrap_or_default())?;
-    for item in mapper.texts(told, "ansible_env_vars")? {
+    for item in mapper.texts(settings, "ansible_env_vars")? {
         let config = item.strip_prefix("ANSIBLE_CONFIG=").unwrap_or_default();
         let is_quiet = QUIET.iter().any(|quiet| item.starts_with(quiet));
-        if !is_quiet && !is_beside(mapper, told, config, "ansible.cfg") {
+        if !is_quiet && !is_beside(mapper, settings, config, "ansible.cfg") {
             let message = format!("the Ansible variable `{item}` is not supported");
             let hint = "write it into `ansible.cfg` beside the playbook";
-            wrong = Some(mapper.refuse(told.span, message, hint));
+            wrong = Some(mapper.refuse(settings.span, message, hint));
         }
     }
     let mut play = AnsibleStep {
@@ -225,7 +225,7 @@ pub(super) fn map(
         tags: Vec::new(),
         skip_tags: Vec::new(),
         requirements: None,
-        timeout: mapper.limits(told)?.0,
+        timeout: mapper.limits(settings)?.0,
         network: StepNetwork::default(),
         secrets: Vec::new(),
         playbook: path.clone(),
@@ -233,14 +233,16 @@ pub(super) fn map(
         inventory: inventory.map(|inventory| inventory.text()),
         arguments: Vec::new(),
     };
-    if let Some(folder) = mapper.text(told, "playbook_dir")? {
-        let (folder, _) = mapper.path(&folder, told.span)?;
+    if let Some(folder) = mapper.text(settings, "playbook_dir")? {
+        let (folder, _) = mapper.path(&folder, settings.span)?;
         play.folder = (folder != folder_of(&path)).then_some(folder);
     } else {
         play.folder = parent_in_use(mapper, &path, playbook.span)?;
     }
-    if let Some(file) = mapper.text(told, "galaxy_file")? {
-        let span = told.get("galaxy_file").map_or(told.span, |file| file.span);
+    if let Some(file) = mapper.text(settings, "galaxy_file")? {
+        let span = settings
+            .get("galaxy_file")
+            .map_or(settings.span, |file| file.span);
         let (file, _) = mapper.path(&file, span)?;
         let inside = file.strip_prefix(play.folder());
         if play.folder() != "." && !inside.is_some_and(|rest| rest.starts_with('/')) {
@@ -251,12 +253,12 @@ pub(super) fn map(
         load(mapper, &file, span)?;
         play.requirements = Some(file);
     }
-    arguments(mapper, told, &mut play)?;
+    arguments(mapper, settings, &mut play)?;
     match wrong {
         Some(noted) => Err(noted),
-        None if mapper.on_azure => Ok(in_machine(mapper, told, &play)),
+        None if mapper.on_azure => Ok(in_machine(mapper, settings, &play)),
         None => Ok(vec![mapper.step(
-            told,
+            settings,
             None,
             StepAction::Ansible(Box::new(play)),
         )]),
@@ -264,7 +266,7 @@ pub(super) fn map(
 }
 
 /// Names the settings that change how Packer runs Ansible and have no effect here.
-fn note_replaced_settings(told: &BlockSettings, notes: &mut Vec<String>) {
+fn note_replaced_settings(settings: &BlockSettings, notes: &mut Vec<String>) {
     for (name, why) in [
         ("command", "the farm starts `ansible-playbook` itself"),
         ("galaxy_command", "the farm starts `ansible-galaxy` itself"),
@@ -278,7 +280,7 @@ fn note_replaced_settings(told: &BlockSettings, notes: &mut Vec<String>) {
             "the playbook is not copied into the image",
         ),
     ] {
-        if told.get(name).is_some() {
+        if settings.get(name).is_some() {
             notes.push(format!("`{name}` is not used: {why}"));
         }
     }
@@ -286,7 +288,11 @@ fn note_replaced_settings(told: &BlockSettings, notes: &mut Vec<String>) {
 
 /// Runs the play in an Azure VM, with the Ansible that the template installed for `ansible-local`
 /// or with a temporary one.
-fn in_machine(mapper: &BuildMapper<'_>, told: &BlockSettings, play: &AnsibleStep) -> Vec<BakeStep> {
+fn in_machine(
+    mapper: &BuildMapper<'_>,
+    settings: &BlockSettings,
+    play: &AnsibleStep,
+) -> Vec<BakeStep> {
     let folder = play.folder.as_deref();
     let folder = folder.unwrap_or_else(|| folder_of(&play.playbook));
     let inner = |path: &str| {
@@ -310,7 +316,7 @@ fn in_machine(mapper: &BuildMapper<'_>, told: &BlockSettings, play: &AnsibleStep
         )
     });
     let fetch = fetch.unwrap_or_default();
-    let is_brought = told.label == "ansible";
+    let is_brought = settings.label == "ansible";
     let mut variables = play.variables.clone();
     let (bring, tool) = match is_brought {
         true => {
@@ -324,7 +330,7 @@ fn in_machine(mapper: &BuildMapper<'_>, told: &BlockSettings, play: &AnsibleStep
         false => Default::default(),
     };
     let variables = serde_json::json!(variables).to_string();
-    let inventory = text(told, "inventory_file");
+    let inventory = text(settings, "inventory_file");
     let (write, inventory) = match inventory.rsplit('/').next().unwrap_or_default() {
         "" => {
             let print = match &play.inventory {
@@ -352,8 +358,8 @@ fn in_machine(mapper: &BuildMapper<'_>, told: &BlockSettings, play: &AnsibleStep
     };
     let title = format!("play {}", play.playbook);
     vec![
-        mapper.step(told, None, StepAction::Copy(copy)),
-        mapper.step(told, Some(title), StepAction::Run(run)),
+        mapper.step(settings, None, StepAction::Copy(copy)),
+        mapper.step(settings, Some(title), StepAction::Run(run)),
     ]
 }
 
@@ -374,16 +380,24 @@ fn parent_in_use(
 }
 
 /// Whether a path is the default location next to the playbook, which Ansible searches itself.
-fn is_beside(mapper: &BuildMapper<'_>, told: &BlockSettings, written: &str, usual: &str) -> bool {
+fn is_beside(
+    mapper: &BuildMapper<'_>,
+    settings: &BlockSettings,
+    raw_path: &str,
+    usual: &str,
+) -> bool {
     let place = |path: &str| find(mapper.around.files, mapper.around.folder, path).ok();
-    let playbook = text(told, "playbook_file");
+    let playbook = text(settings, "playbook_file");
     let folder = place(&playbook).map(|path| folder_of(&path).to_owned());
-    let wanted = folder.map(|folder| join(&folder, usual));
-    !written.is_empty() && !usual.is_empty() && wanted.is_some() && place(written) == wanted
+    let expected_path = folder.map(|folder| join(&folder, usual));
+    !raw_path.is_empty()
+        && !usual.is_empty()
+        && expected_path.is_some()
+        && place(raw_path) == expected_path
 }
 
-fn text(told: &BlockSettings, name: &str) -> String {
-    let setting = told.get(name);
+fn text(settings: &BlockSettings, name: &str) -> String {
+    let setting = settings.get(name);
     let text = setting.and_then(|setting| setting.value.to_text());
     text.unwrap_or_default()
 }
@@ -451,13 +465,14 @@ fn check_hosts(
             };
             let names = texts(hosts).join(",");
             // `default` is Packer's name for its VM.
-            let known = ["all", "*", "localhost", "127.0.0.1", "default"];
+            let local_hosts = ["all", "*", "localhost", "127.0.0.1", "default"];
             let mut patterns = names.split([',', ':']).map(str::trim);
             // `CHECK_PLAYS` judges these when the variables are known.
             let is_dynamic = has_groups || names.contains("{{");
             has_groups |= creates_groups(play);
-            let is_known =
-                |pattern: &str| known.contains(&pattern) || own.iter().any(|name| name == pattern);
+            let is_known = |pattern: &str| {
+                local_hosts.contains(&pattern) || own.iter().any(|name| name == pattern)
+            };
             let is_local = matches!(names.as_str(), "localhost" | "127.0.0.1");
             if is_local && own.first().is_some_and(|host| host != "127.0.0.1") {
                 let message = format!(
@@ -498,13 +513,13 @@ fn creates_groups(node: &YamlNode) -> bool {
 
 fn arguments(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     play: &mut AnsibleStep,
 ) -> MapResult<()> {
-    let arguments = mapper.texts(told, "extra_arguments")?;
-    let span = told
+    let arguments = mapper.texts(settings, "extra_arguments")?;
+    let span = settings
         .get("extra_arguments")
-        .map_or(told.span, |setting| setting.span);
+        .map_or(settings.span, |setting| setting.span);
     let mut arguments = arguments.into_iter();
     while let Some(argument) = arguments.next() {
         // `--name value`, `--name=value` and `--name value` in one text are the same.
@@ -571,8 +586,8 @@ fn variables(
     // `ansible-local` passes its arguments through a shell, so templates quote them.
     let unquoted = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     let text = ['"', '\''].into_iter().find_map(unquoted).unwrap_or(text);
-    if let Some(written) = text.strip_prefix('@') {
-        let (path, _) = mapper.path(written, span)?;
+    if let Some(raw_path) = text.strip_prefix('@') {
+        let (path, _) = mapper.path(raw_path, span)?;
         let document = load(mapper, &path, span)?;
         let Some(YamlValue::Map(entries)) = document.as_ref().map(|document| &document.value)
         else {

@@ -33,44 +33,48 @@ const PROCESSORS: [&str; 6] = [
     "vagrant",
 ];
 
-/// Reports a type that is almost one of `known`.
+/// Reports a type that is almost one of `known_names`.
 fn misspelled(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
-    known: &[&str],
+    settings: &BlockSettings,
+    known_names: &[&str],
 ) -> Option<ErrorReported> {
-    let near = nearest(&told.label, known.iter().copied())?;
-    let message = format!("unknown {} `{}`", told.kind, told.label);
-    Some(mapper.refuse(told.span, message, format!("did you mean `{near}`?")))
+    let near = nearest(&settings.label, known_names.iter().copied())?;
+    let message = format!("unknown {} `{}`", settings.kind, settings.label);
+    Some(mapper.refuse(settings.span, message, format!("did you mean `{near}`?")))
 }
 
 pub(super) fn refuse_provisioner(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> ErrorReported {
-    let label = told.label.as_str();
+    let label = settings.label.as_str();
     match label {
         "shell-local" => {
             let message = "`shell-local` runs on the machine where Packer runs, and steps never run on a worker itself";
             let hint =
                 "do it before the run (`oast run` uploads your files), or in a `shell` provisioner";
-            mapper.refuse(told.span, message, hint)
+            mapper.refuse(settings.span, message, hint)
         }
         "powershell" | "windows-shell" | "windows-restart" | "windows-update" => {
             let message = format!("`{label}` needs a Windows VM");
-            mapper.refuse(told.span, message, FALLBACK)
+            mapper.refuse(settings.span, message, FALLBACK)
         }
         "remote-exec" | "local-exec" => {
             let message = format!("`{label}` is a Terraform provisioner, not a Packer provisioner");
-            mapper.refuse(told.span, message, "Packer's equivalent is called `shell`")
+            mapper.refuse(
+                settings.span,
+                message,
+                "Packer's equivalent is called `shell`",
+            )
         }
         "" => ErrorReported,
         _ => {
-            if let Some(reported) = misspelled(mapper, told, &PROVISIONERS) {
+            if let Some(reported) = misspelled(mapper, settings, &PROVISIONERS) {
                 return reported;
             }
             let message = format!("the provisioner `{label}` is a plugin that is not supported");
-            mapper.refuse(told.span, message, FALLBACK)
+            mapper.refuse(settings.span, message, FALLBACK)
         }
     }
 }
@@ -78,10 +82,10 @@ pub(super) fn refuse_provisioner(
 /// Notes the farm's equivalent of a post-processor, or rejects it.
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     notes: &mut Vec<String>,
 ) -> MapResult<()> {
-    let label = told.label.as_str();
+    let label = settings.label.as_str();
     let note = match label {
         "manifest" => "the farm records every version: `oast image show NAME -o json`",
         "checksum" => {
@@ -93,26 +97,26 @@ pub(super) fn map(
                 "`{label}` works with files that Packer leaves on its machine, and is skipped: the image is the same without it"
             );
             let hint = "`oast image export` writes the disk for other tools";
-            let problem = TemplateProblem::refused(told.span, message)
+            let problem = TemplateProblem::refused(settings.span, message)
                 .hint(hint)
                 .warning();
             mapper.problems.push(problem);
-            told.ignore_all();
+            settings.ignore_all();
             "`oast image export` writes the disk for further processing"
         }
         "" => return Err(ErrorReported),
         _ => {
-            if let Some(reported) = misspelled(mapper, told, &PROCESSORS) {
+            if let Some(reported) = misspelled(mapper, settings, &PROCESSORS) {
                 return Err(reported);
             }
             let message = format!("the post-processor `{label}` is a plugin that is not supported");
             let hint = format!(
                 "exclude it: `except: [{label}]`; `oast image export` writes the disk for other tools"
             );
-            return Err(mapper.refuse(told.span, message, hint));
+            return Err(mapper.refuse(settings.span, message, hint));
         }
     };
-    unused::warn_about_unknown(mapper, told, label);
+    unused::warn_about_unknown(mapper, settings, label);
     notes.push(note.to_owned());
     Ok(())
 }

@@ -46,10 +46,10 @@ impl SeedFile {
             return mapper.yaml(&self.name, &self.text, YamlDialect::CloudInit);
         }
         // A missing value may expand to more than a string, so a parse error is not conclusive.
-        let known = mapper.problems.clone();
+        let saved_problems = mapper.problems.clone();
         let read = mapper.yaml(&self.name, &self.text, YamlDialect::CloudInit);
         read.or_else(|noted| {
-            *mapper.problems = known;
+            *mapper.problems = saved_problems;
             match mapper.is_open {
                 true => Ok(None),
                 false => {
@@ -67,28 +67,28 @@ impl SeedFile {
 /// server.
 pub(super) fn find(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     name: &str,
     served: Option<&str>,
 ) -> MapResult<Option<SeedFile>> {
     for key in ["cd_content", "http_content"] {
-        let Some(setting) = told.get(key).cloned() else {
+        let Some(setting) = settings.get(key).cloned() else {
             continue;
         };
         let HclValue::Object(files) = &setting.value else {
             continue;
         };
         let files = files.iter();
-        let named: Vec<_> = files
+        let name_matches: Vec<_> = files
             .filter(|(path, _)| path.rsplit('/').next() == Some(name))
             .collect();
         let folder = served.filter(|_| key == "http_content").unwrap_or_default();
-        let wanted = normalize_path(&format!("{folder}/{name}"));
-        let exact = named
+        let expected_path = normalize_path(&format!("{folder}/{name}"));
+        let exact = name_matches
             .iter()
-            .find(|(path, _)| normalize_path(path) == wanted);
-        let found = match (exact, named.as_slice()) {
-            (Some(found), _) => Some(found),
+            .find(|(path, _)| normalize_path(path) == expected_path);
+        let seed_file = match (exact, name_matches.as_slice()) {
+            (Some(seed_file), _) => Some(seed_file),
             (None, _) if !folder.is_empty() => None,
             (None, []) => None,
             // The template may pass its URL in a way that is not recognized.
@@ -103,7 +103,7 @@ pub(super) fn find(
                 ));
             }
         };
-        if let Some((_, content)) = found {
+        if let Some((_, content)) = seed_file {
             return Ok(Some(SeedFile {
                 name: name.to_owned(),
                 text: text_of(mapper, content, setting.span, &[])?,
@@ -112,19 +112,19 @@ pub(super) fn find(
         }
     }
     for setting in ["cd_files", "floppy_files"] {
-        for file in mapper.list(told, setting)? {
-            let written = mapper.text_of(&file.value, file.span, &[])?;
-            let found = read(mapper, &written, name, file.span)?;
-            if found.is_some() {
-                return Ok(found);
+        for file in mapper.list(settings, setting)? {
+            let raw_path = mapper.text_of(&file.value, file.span, &[])?;
+            let seed_file = read(mapper, &raw_path, name, file.span)?;
+            if seed_file.is_some() {
+                return Ok(seed_file);
             }
         }
     }
-    let (Some(below), Some(folder)) = (served, mapper.text(told, "http_directory")?) else {
+    let (Some(below), Some(folder)) = (served, mapper.text(settings, "http_directory")?) else {
         return Ok(None);
     };
-    let setting = told.get("http_directory");
-    let span = setting.map_or(told.span, |setting| setting.span);
+    let setting = settings.get("http_directory");
+    let span = setting.map_or(settings.span, |setting| setting.span);
     let folder = format!("{folder}/{}", below.trim_start_matches('/'));
     read(mapper, &folder, name, span)
 }
@@ -132,17 +132,17 @@ pub(super) fn find(
 /// Reads the file if a setting names it, its directory or a matching pattern.
 fn read(
     mapper: &mut BuildMapper<'_>,
-    written: &str,
+    raw_path: &str,
     name: &str,
     span: HclSpan,
 ) -> MapResult<Option<SeedFile>> {
-    let (folder, last) = written.rsplit_once('/').unwrap_or((".", written));
+    let (folder, last) = raw_path.rsplit_once('/').unwrap_or((".", raw_path));
     let path = if last == name {
-        mapper.path(written, span)?.0
+        mapper.path(raw_path, span)?.0
     } else {
         let inside = match last.contains('*') && glob_matches(last, name) {
             true => format!("{folder}/{name}"),
-            false => format!("{written}/{name}"),
+            false => format!("{raw_path}/{name}"),
         };
         match place(mapper.around.files, mapper.around.folder, &inside) {
             Ok(path) => path,
@@ -163,10 +163,10 @@ fn read(
 /// the newest packages.
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     is_fresh: bool,
 ) -> MapResult<Option<TemplatePart>> {
-    let arguments = told.get("qemuargs").cloned();
+    let arguments = settings.get("qemuargs").cloned();
     let words = arguments
         .as_ref()
         .map(|setting| setting.value.to_json().to_string())
@@ -174,10 +174,10 @@ pub(super) fn map(
     let is_served = words.contains("seedfrom") || words.contains("ds=nocloud");
     let folder = served_folder(&words).filter(|_| is_served);
     let served = folder.or_else(|| is_served.then_some(""));
-    let seed = find(mapper, told, "user-data", served)?;
-    let span = arguments.map_or(told.span, |setting| setting.span);
+    let seed = find(mapper, settings, "user-data", served)?;
+    let span = arguments.map_or(settings.span, |setting| setting.span);
     if let (None, Some(folder)) = (&seed, folder)
-        && !(mapper.is_open && has_unset_variable(told))
+        && !(mapper.is_open && has_unset_variable(settings))
     {
         let path = join(folder, "user-data");
         let message = format!(
@@ -186,7 +186,7 @@ pub(super) fn map(
         let hint = "put the file into `http_directory` or `http_content`";
         return Err(mapper.refuse(span, message, hint));
     }
-    if let Some(vendor) = find(mapper, told, "vendor-data", served)? {
+    if let Some(vendor) = find(mapper, settings, "vendor-data", served)? {
         warn_about_vendor_data(mapper, &vendor);
     }
     if ["-cdrom", "-fda", ".iso"]
@@ -197,7 +197,7 @@ pub(super) fn map(
             "the ISO image in `qemuargs` is not read: its first-boot settings are not in the image";
         warn(mapper, span, message);
     }
-    if let Some(typed) = told.get("boot_command").cloned()
+    if let Some(typed) = settings.get("boot_command").cloned()
         && types_text(&typed.value)
     {
         let message =
@@ -216,7 +216,7 @@ pub(super) fn map(
     match cloud::kind(&seed.text) {
         cloud::UserDataKind::Config | cloud::UserDataKind::Unmarked => {}
         cloud::UserDataKind::Script => {
-            let fate = match script(mapper, told, &seed) {
+            let fate = match script(mapper, settings, &seed) {
                 Ok(fate) => fate,
                 Err(_) => PartOutcome::Refused,
             };
@@ -249,7 +249,7 @@ pub(super) fn map(
     if answers == InstallerAnswers::default() {
         return Ok(None);
     }
-    Ok(Some(answers.part(mapper, told, KIND, &seed)))
+    Ok(Some(answers.part(mapper, settings, KIND, &seed)))
 }
 
 /// The path of the NoCloud seed URL in QEMU's arguments, without slashes at its ends.
@@ -298,7 +298,7 @@ fn warn_about_vendor_data(mapper: &mut BuildMapper<'_>, vendor: &SeedFile) {
 /// Unix line endings.
 fn script(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     seed: &SeedFile,
 ) -> MapResult<PartOutcome> {
     let text = seed.text.replace("\r\n", "\n");
@@ -311,7 +311,7 @@ fn script(
     if machine::has_endless_wait(&text) {
         return Err(shell::refuse_endless_wait(
             mapper,
-            told,
+            settings,
             &format!("{} waits", seed.name),
         ));
     }
@@ -331,7 +331,7 @@ fn script(
     run.timeout = PATIENCE;
     let name = format!("run {}", seed.name);
     Ok(PartOutcome::Steps(vec![mapper.step(
-        told,
+        settings,
         Some(name),
         StepAction::Run(run),
     )]))

@@ -63,26 +63,31 @@ impl ShellSettings {
 
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     notes: &mut Vec<String>,
 ) -> MapResult<Vec<BakeStep>> {
-    told.ignore(KNOWN);
-    let common = shell_settings(mapper, told);
-    let is_binary = mapper.is_true(told, "binary");
-    let inline = mapper.texts(told, "inline")?;
-    let shebang = mapper.text(told, "inline_shebang")?;
-    let mut scripts = mapper.list(told, "script")?;
-    scripts.extend(mapper.list(told, "scripts")?);
+    settings.ignore(KNOWN);
+    let common = shell_settings(mapper, settings);
+    let is_binary = mapper.is_true(settings, "binary");
+    let inline = mapper.texts(settings, "inline")?;
+    let shebang = mapper.text(settings, "inline_shebang")?;
+    let mut scripts = mapper.list(settings, "script")?;
+    scripts.extend(mapper.list(settings, "scripts")?);
     let common = common?;
     if inline.is_empty() && scripts.is_empty() {
-        if mapper.is_open && (told.get("inline").is_some() || told.get("scripts").is_some()) {
+        if mapper.is_open && (settings.get("inline").is_some() || settings.get("scripts").is_some())
+        {
             // The commands depend on a variable that has no value.
-            return Ok(vec![mapper.step(told, None, StepAction::Run(common.run))]);
+            return Ok(vec![mapper.step(
+                settings,
+                None,
+                StepAction::Run(common.run),
+            )]);
         }
         let message = "a `shell` provisioner needs `inline`, `script` or `scripts`";
         return Err(mapper
             .problems
-            .push(TemplateProblem::expression(told.span, message)));
+            .push(TemplateProblem::expression(settings.span, message)));
     }
     let mut steps = Vec::new();
     if !inline.is_empty() {
@@ -91,10 +96,10 @@ pub(super) fn map(
         let own = interpreter(&text).filter(|_| shebang.is_none());
         let is_shell = own.is_none_or(is_shell);
         if is_shell {
-            mapper.note_deprovisioning(&text, told.span);
+            mapper.note_deprovisioning(&text, settings.span);
         }
         // A reboot ends the script. Packer allows that only if the template expects it.
-        let may_disconnect = mapper.is_true(told, "expect_disconnect")
+        let may_disconnect = mapper.is_true(settings, "expect_disconnect")
             || common.run.exit_codes.contains(&DISCONNECTED);
         let can_reboot = mapper.has_logins && !mapper.on_azure;
         let count = text.trim_end().lines().count();
@@ -129,27 +134,27 @@ pub(super) fn map(
         if !mapper.on_azure {
             text = machine::without_waits(&text).unwrap_or(text);
             if machine::has_endless_wait(&text) {
-                return Err(refuse_endless_wait(mapper, told, "these commands wait"));
+                return Err(refuse_endless_wait(mapper, settings, "these commands wait"));
             }
         }
         if !text.trim().is_empty() {
             if is_shell {
-                kernel::warn(mapper, told.span, &text, "this provisioner");
+                kernel::warn(mapper, settings.span, &text, "this provisioner");
             }
-            warn_about_http_server(mapper, told.span, &text);
+            warn_about_http_server(mapper, settings.span, &text);
             let shell = shell.unwrap_or_else(|| SHELL.to_owned());
             let mut run = common.run.clone();
             run.command = format!("{text}\n");
             run.launcher = common.launcher(own.is_none().then_some(shell.as_str()));
             run.shell = common.execution.interpreter.clone().unwrap_or(shell);
-            steps.push(mapper.step(told, title, StepAction::Run(run)));
+            steps.push(mapper.step(settings, title, StepAction::Run(run)));
         }
     }
     for script in scripts {
-        let written = mapper.text_of(&script.value, script.span, &[])?;
-        let (path, kind) = mapper.path(&written, script.span)?;
+        let raw_path = mapper.text_of(&script.value, script.span, &[])?;
+        let (path, kind) = mapper.path(&raw_path, script.span)?;
         if kind == FileKind::Folder {
-            let message = format!("`{written}` is a directory, not a script");
+            let message = format!("`{raw_path}` is a directory, not a script");
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(script.span, message)));
@@ -171,12 +176,18 @@ pub(super) fn map(
             (None, Some(_)) => SHELL.to_owned(),
             (None, None) => PLAIN.to_owned(),
         };
-        let kept = match mapper.on_azure {
+        let stripped_script = match mapper.on_azure {
             true => None,
             false => machine::without_waits(&text),
         };
-        if !mapper.on_azure && machine::has_endless_wait(kept.as_deref().unwrap_or(&text)) {
-            return Err(refuse_endless_wait(mapper, told, &format!("{path} waits")));
+        if !mapper.on_azure
+            && machine::has_endless_wait(stripped_script.as_deref().unwrap_or(&text))
+        {
+            return Err(refuse_endless_wait(
+                mapper,
+                settings,
+                &format!("{path} waits"),
+            ));
         }
         if own.is_none_or(is_shell) {
             kernel::warn(mapper, script.span, &text, &path);
@@ -193,10 +204,14 @@ pub(super) fn map(
             let hint = "upload it with a `file` provisioner and run it with `inline`";
             return Err(mapper.refuse(script.span, message, hint));
         }
-        let title = match kept {
+        let title = match stripped_script {
             // The script is too long to inline, so it cannot be rewritten.
-            Some(kept) if kept.len() > COMMAND_BYTES_MAX => {
-                return Err(refuse_endless_wait(mapper, told, &format!("{path} waits")));
+            Some(stripped_script) if stripped_script.len() > COMMAND_BYTES_MAX => {
+                return Err(refuse_endless_wait(
+                    mapper,
+                    settings,
+                    &format!("{path} waits"),
+                ));
             }
             None if is_verbatim => {
                 run.command.clone_from(&text);
@@ -206,21 +221,21 @@ pub(super) fn map(
                 run.script = Some(path);
                 None
             }
-            Some(kept) => {
-                run.command = kept;
+            Some(stripped_script) => {
+                run.command = stripped_script;
                 Some(format!("run {path} without its wait for cloud-init"))
             }
         };
         if let (None, None, Some(own)) = (&run.script, &common.execution.interpreter, own) {
             own.clone_into(&mut run.shell);
         }
-        steps.push(mapper.step(told, title, StepAction::Run(run)));
+        steps.push(mapper.step(settings, title, StepAction::Run(run)));
     }
     let sets_user = common.launcher.is_none() && !steps.is_empty();
     if let Some(user) = common.execution.user.filter(|_| sets_user) {
-        steps.insert(0, mapper.step(told, None, StepAction::User(user)));
+        steps.insert(0, mapper.step(settings, None, StepAction::User(user)));
         let root = StepAction::User("root".to_owned());
-        steps.push(mapper.step(told, None, root));
+        steps.push(mapper.step(settings, None, root));
     }
     Ok(steps)
 }
@@ -265,12 +280,12 @@ fn to_unix_line_endings(text: String, is_binary: bool) -> String {
 
 pub(super) fn refuse_endless_wait(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     who: &str,
 ) -> crate::problem::ErrorReported {
     let message = format!("{who} for cloud-init, which does not run during a bake");
     let hint = "remove the wait, or put it in an `inline` line of its own, which is skipped";
-    mapper.refuse(told.span, message, hint)
+    mapper.refuse(settings.span, message, hint)
 }
 
 pub(super) fn short(line: &str) -> String {
@@ -281,13 +296,16 @@ pub(super) fn short(line: &str) -> String {
     }
 }
 
-fn shell_settings(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<ShellSettings> {
-    let written = execute_command(mapper, told)?;
-    let mut run = base_run_step(mapper, told)?;
-    let parsed = parse_execution(&written.text, mapper.is_open);
-    let hides_secrets = !run.secrets.is_empty() && launcher::changes_user(&written.text);
+fn shell_settings(
+    mapper: &mut BuildMapper<'_>,
+    settings: &BlockSettings,
+) -> MapResult<ShellSettings> {
+    let raw_command = execute_command(mapper, settings)?;
+    let mut run = base_run_step(mapper, settings)?;
+    let parsed = parse_execution(&raw_command.text, mapper.is_open);
+    let hides_secrets = !run.secrets.is_empty() && launcher::changes_user(&raw_command.text);
     // With a missing value, the command can run only if that value is a password for `sudo`.
-    let can_launch = mapper.has_logins && !hides_secrets && !written.has_gaps;
+    let can_launch = mapper.has_logins && !hides_secrets && !raw_command.has_gaps;
     let is_launched = mapper.login.is_some() || parsed.is_err();
     let execution = match parsed {
         Ok(execution) => execution,
@@ -295,7 +313,7 @@ fn shell_settings(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResu
         Err(why) => {
             let message = format!("`execute_command` is not supported: {why}");
             let hint = "write it as `{{.Vars}} sudo -E bash '{{.Path}}'`";
-            return Err(mapper.refuse(written.span, message, hint));
+            return Err(mapper.refuse(raw_command.span, message, hint));
         }
     };
     if !is_launched {
@@ -309,13 +327,13 @@ fn shell_settings(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResu
             launcher: None,
         });
     }
-    let command = match (hides_secrets, written.has_gaps) {
+    let command = match (hides_secrets, raw_command.has_gaps) {
         (true, _) => launcher::keeping_environment(&execution),
         // A placeholder must not be read as a shell variable.
-        (false, true) => written.text.replace("${", "{"),
-        (false, false) => written.text,
+        (false, true) => raw_command.text.replace("${", "{"),
+        (false, false) => raw_command.text,
     };
-    let launcher = Some(ScriptLauncher::read(mapper, told, &command, &run.env)?);
+    let launcher = Some(ScriptLauncher::read(mapper, settings, &command, &run.env)?);
     run.env.retain(|name, _| name.starts_with(OWN_VARIABLES));
     run.login.clone_from(&mapper.login);
     Ok(ShellSettings {
@@ -329,9 +347,9 @@ fn shell_settings(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResu
 /// codes.
 pub(super) fn base_run_step(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<RunStep> {
-    let (timeout, retries) = mapper.limits(told)?;
+    let (timeout, retries) = mapper.limits(settings)?;
     let mut run = RunStep::new("");
     run.timeout = timeout;
     run.retries = retries;
@@ -340,7 +358,7 @@ pub(super) fn base_run_step(
         ("PACKER_BUILD_NAME".to_owned(), mapper.name.to_owned()),
         ("PACKER_BUILDER_TYPE".to_owned(), mapper.kind.to_owned()),
     ]);
-    for code in mapper.list(told, "valid_exit_codes")? {
+    for code in mapper.list(settings, "valid_exit_codes")? {
         let code_text = mapper.text_of(&code.value, code.span, &[])?;
         match code_text.parse() {
             Ok(code) => run.exit_codes.push(code),
@@ -352,18 +370,18 @@ pub(super) fn base_run_step(
             }
         }
     }
-    (run.env, run.secrets) = environment(mapper, told, run.env)?;
+    (run.env, run.secrets) = environment(mapper, settings, run.env)?;
     Ok(run)
 }
 
 /// Merges `environment_vars` and `env` over the existing variables.
 fn environment(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     mut plain: BTreeMap<String, String>,
 ) -> MapResult<(BTreeMap<String, String>, Vec<SecretUse>)> {
     let mut pairs = Vec::new();
-    for item in mapper.list(told, "environment_vars")? {
+    for item in mapper.list(settings, "environment_vars")? {
         let Some((name, value)) = pair(&item.value) else {
             let message = "write a variable as `NAME=value`";
             return Err(mapper
@@ -372,7 +390,7 @@ fn environment(
         };
         pairs.push((name, value, item.span));
     }
-    if let Some(env) = told.get("env").cloned()
+    if let Some(env) = settings.get("env").cloned()
         && let HclValue::Object(items) = env.value
     {
         pairs.extend(
@@ -445,18 +463,18 @@ struct WrittenCommand {
 
 fn execute_command(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<WrittenCommand> {
     let fields = [
         ("Path", command::PATH),
         ("Vars", command::VARIABLES),
         ("EnvVarFile", command::FILE),
     ];
-    let (value, span) = match told.get("execute_command") {
+    let (value, span) = match settings.get("execute_command") {
         Some(setting) => (setting.value.clone(), setting.span),
         None => (
-            HclValue::from(launcher::default_command(mapper, told)),
-            told.span,
+            HclValue::from(launcher::default_command(mapper, settings)),
+            settings.span,
         ),
     };
     // The sudo password may be secret, and it is not needed here.

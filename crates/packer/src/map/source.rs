@@ -76,75 +76,77 @@ pub(super) struct BuildStart {
 /// Maps a source, unless the request has a base that overrides it.
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     request: &TemplateRequest,
     provisioners: &[HclBlock],
 ) -> BuildStart {
     let base = request.base.as_ref();
-    let mut begun = BuildStart::default();
-    if told.is_broken {
-        return begun;
+    let mut build_start = BuildStart::default();
+    if settings.is_broken {
+        return build_start;
     }
-    begun.destination = destination(mapper, told);
-    let os = mapper.text(told, "os_type").ok().flatten();
+    build_start.destination = destination(mapper, settings);
+    let os = mapper.text(settings, "os_type").ok().flatten();
     let os = os.filter(|os| !os.is_empty() && !os.contains("${"));
-    let login = told.get("communicator").and_then(|how| how.value.to_text());
+    let login = settings
+        .get("communicator")
+        .and_then(|how| how.value.to_text());
     let is_windows = match os {
         Some(os) => os.eq_ignore_ascii_case("windows"),
         None if login.as_deref() == Some("winrm") => true,
         // It is a variable without a value, so infer the OS from the provisioners.
-        None => told.get("os_type").is_some() && provisioners.iter().any(is_for_windows),
+        None => settings.get("os_type").is_some() && provisioners.iter().any(is_for_windows),
     };
     if is_windows {
         mapper.os = OsFamily::Windows;
     }
-    let found = match base {
+    let base_image = match base {
         Some(base) => {
-            warn_about_first_boot(mapper, told);
+            warn_about_first_boot(mapper, settings);
             Ok(base.clone())
         }
-        None => match told.label.as_str() {
-            "azure-arm" => azure(mapper, told, request.wants_azure_vm),
-            "azure-chroot" => chroot(mapper, told, request.wants_azure_vm),
-            "qemu" => qemu(mapper, told, &mut begun.told),
-            other => Err(refuse_source(mapper, told, other)),
+        None => match settings.label.as_str() {
+            "azure-arm" => azure(mapper, settings, request.wants_azure_vm),
+            "azure-chroot" => chroot(mapper, settings, request.wants_azure_vm),
+            "qemu" => qemu(mapper, settings, &mut build_start.told),
+            other => Err(refuse_source(mapper, settings, other)),
         },
     };
-    begun.disk = disk(mapper, told);
-    if let Ok(found) = found {
+    build_start.disk = disk(mapper, settings);
+    if let Ok(base_image) = base_image {
         if let BaseImage::File(BaseFile {
             place: FilePlace::Installer(_),
             ..
-        }) = found
+        }) = base_image
         {
-            begun.disk.size = begun.disk.size.or(Some(INSTALLED));
+            build_start.disk.size = build_start.disk.size.or(Some(INSTALLED));
         }
-        if let BaseImage::Distribution { distribution, .. } = found {
-            let packages = match told.label.as_str() {
+        if let BaseImage::Distribution { distribution, .. } = base_image {
+            let packages = match settings.label.as_str() {
                 "azure-arm" | "azure-chroot" => marketplace_packages(distribution),
                 _ => USUAL.to_vec(),
             };
-            begun.packages = packages.into_iter().map(str::to_owned).collect();
+            build_start.packages = packages.into_iter().map(str::to_owned).collect();
             if mapper.has_logins {
-                begun.packages.push(BUS.to_owned());
-                begun.packages.sort_unstable();
-                begun.packages.dedup();
+                build_start.packages.push(BUS.to_owned());
+                build_start.packages.sort_unstable();
+                build_start.packages.dedup();
             }
         }
-        if let BaseImage::Azure(_) = found {
-            let size = mapper.text(told, "vm_size").ok().flatten();
-            begun.sizes = size
+        if let BaseImage::Azure(_) = base_image {
+            let size = mapper.text(settings, "vm_size").ok().flatten();
+            build_start.sizes = size
                 .into_iter()
                 .filter(|size| !size.contains("${"))
                 .collect();
             mapper.on_azure = true;
         }
         if base.is_none() {
-            begun.arch = arch(told);
+            build_start.arch = arch(settings);
         }
-        begun.base = Some(found);
+        build_start.base = Some(base_image);
     }
-    begun
+    build_start
 }
 
 /// Warns about user data and installer answers, which belong to the source's own base.
@@ -175,7 +177,7 @@ pub(super) const FROM: &str = "set the base: `from: debian-12` next to `packer:`
 
 fn refuse_source(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     kind: &str,
 ) -> crate::problem::ErrorReported {
     let message = match kind {
@@ -187,7 +189,7 @@ fn refuse_source(
         Some(near) if kind != "azure-dtl" => format!("did you mean `{near}`?"),
         _ => FROM.to_owned(),
     };
-    mapper.refuse(told.span, message, hint)
+    mapper.refuse(settings.span, message, hint)
 }
 
 /// The release of a Marketplace image, if the engine can bootstrap a system from the same packages.
@@ -201,7 +203,7 @@ pub(super) fn release(
     if words.contains("pro-") || words.contains("fips") {
         return None;
     }
-    let known = [
+    let known_releases = [
         (
             "canonical:",
             ["jammy", "22_04", "22.04"],
@@ -227,15 +229,15 @@ pub(super) fn release(
             "13",
         ),
     ];
-    let found = known.into_iter().find(|(publisher, marks, ..)| {
+    let release_entry = known_releases.into_iter().find(|(publisher, marks, ..)| {
         words.starts_with(publisher) && marks.iter().any(|mark| words.contains(mark))
     });
-    found.map(|(.., distribution, release)| (distribution, release))
+    release_entry.map(|(.., distribution, release)| (distribution, release))
 }
 
 fn distribution(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     names: [&str; 3],
 ) -> MapResult<BaseImage> {
     let [publisher, offer, sku] = names;
@@ -247,16 +249,16 @@ fn distribution(
         });
     }
     // The farm cannot bootstrap it from packages, so it is baked where the image is available.
-    market(mapper, told, names)
+    market(mapper, settings, names)
 }
 
 fn market(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     names: [&str; 3],
 ) -> MapResult<BaseImage> {
     let [publisher, offer, sku] = names.map(str::to_owned);
-    let version = mapper.text(told, "image_version")?;
+    let version = mapper.text(settings, "image_version")?;
     Ok(BaseImage::Azure(AzureImage {
         os: mapper.os,
         image: AzureImageId::Market {
@@ -271,11 +273,11 @@ fn market(
 /// A custom Azure image; none where the template names none.
 fn custom_image(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<Option<BaseImage>> {
-    let mut text = |told: &BlockSettings, name: &str| mapper.text(told, name);
-    let subscription = text(told, "subscription_id")?;
-    let id = if let Some(gallery) = told.blocks("shared_image_gallery").next() {
+    let mut text = |settings: &BlockSettings, name: &str| mapper.text(settings, name);
+    let subscription = text(settings, "subscription_id")?;
+    let id = if let Some(gallery) = settings.blocks("shared_image_gallery").next() {
         let subscription = text(gallery, "subscription")?.or(subscription);
         let parts = [
             subscription,
@@ -297,8 +299,8 @@ fn custom_image(
             |version| format!("{image}/versions/{version}"),
         )
     } else {
-        let group = text(told, "custom_managed_image_resource_group_name")?;
-        let image = text(told, "custom_managed_image_name")?;
+        let group = text(settings, "custom_managed_image_resource_group_name")?;
+        let image = text(settings, "custom_managed_image_name")?;
         let (Some(subscription), Some(group), Some(image)) = (subscription, group, image) else {
             return Ok(None);
         };
@@ -314,7 +316,7 @@ fn custom_image(
 
 fn azure(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     wants_vm: bool,
 ) -> MapResult<BaseImage> {
     // These settings create files at the first boot of Packer's VM.
@@ -325,13 +327,16 @@ fn azure(
         "user_data_file",
         "custom_script",
     ] {
-        if let Some(span) = told.get(name).map(|setting| setting.span) {
+        if let Some(span) = settings.get(name).map(|setting| setting.span) {
             let message =
                 format!("`{name}` takes effect when a VM boots, but this bake boots none");
             return Err(mapper.refuse(span, message, "do the same in a `shell` provisioner"));
         }
     }
-    if let Some(span) = told.get("disk_additional_size").map(|setting| setting.span) {
+    if let Some(span) = settings
+        .get("disk_additional_size")
+        .map(|setting| setting.span)
+    {
         return Err(mapper.refuse(
             span,
             "an image can have only one disk",
@@ -340,22 +345,23 @@ fn azure(
     }
     let mut names = Vec::new();
     for name in ["image_publisher", "image_offer", "image_sku"] {
-        names.extend(mapper.text(told, name)?.filter(|name| !name.is_empty()));
+        names.extend(mapper.text(settings, name)?.filter(|name| !name.is_empty()));
     }
     if let [publisher, offer, sku] = names.as_slice() {
         let names = [publisher.as_str(), offer, sku];
         return match mapper.os {
-            OsFamily::Linux if !wants_vm => distribution(mapper, told, names),
-            OsFamily::Linux | OsFamily::Windows => market(mapper, told, names),
+            OsFamily::Linux if !wants_vm => distribution(mapper, settings, names),
+            OsFamily::Linux | OsFamily::Windows => market(mapper, settings, names),
         };
     }
-    if let Some(own) = custom_image(mapper, told)? {
+    if let Some(own) = custom_image(mapper, settings)? {
         return Ok(own);
     }
     let others = ["custom_managed_image_name", "image_url"];
-    let own = others.into_iter().find(|name| told.get(name).is_some());
+    let own = others.into_iter().find(|name| settings.get(name).is_some());
     let message = match own.or_else(|| {
-        told.blocks("shared_image_gallery")
+        settings
+            .blocks("shared_image_gallery")
             .next()
             .map(|_| "shared_image_gallery")
     }) {
@@ -364,20 +370,20 @@ fn azure(
             "`image_publisher`, `image_offer` and `image_sku` do not all have a value".to_owned()
         }
     };
-    Err(mapper.refuse(told.span, message, FROM))
+    Err(mapper.refuse(settings.span, message, FROM))
 }
 
 fn chroot(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     wants_vm: bool,
 ) -> MapResult<BaseImage> {
-    if mapper.is_true(told, "from_scratch") {
+    if mapper.is_true(settings, "from_scratch") {
         let message = "`from_scratch` starts from an empty disk, on which the template's own commands install a system";
-        return Err(mapper.refuse(told.span, message, FROM));
+        return Err(mapper.refuse(settings.span, message, FROM));
     }
     // Mount privileges are irrelevant here.
-    let wrapper = told.get("command_wrapper").cloned();
+    let wrapper = settings.get("command_wrapper").cloned();
     let wrapper =
         wrapper.filter(|wrapper| !only_sudo(&wrapper.value.to_text().unwrap_or_default()));
     if let Some(wrapper) = wrapper {
@@ -386,7 +392,7 @@ fn chroot(
         return Err(mapper.refuse(wrapper.span, message, hint));
     }
     for name in ["pre_mount_commands", "post_mount_commands"] {
-        if let Some(span) = told.get(name).map(|setting| setting.span) {
+        if let Some(span) = settings.get(name).map(|setting| setting.span) {
             let message = format!("`{name}` would change the worker's own system");
             return Err(mapper.refuse(
                 span,
@@ -395,12 +401,12 @@ fn chroot(
             ));
         }
     }
-    let source = mapper.text(told, "source")?.unwrap_or_default();
+    let source = mapper.text(settings, "source")?.unwrap_or_default();
     let parts: Vec<&str> = source.split(':').collect();
     if let [publisher, offer, sku, ..] = parts.as_slice() {
         return match wants_vm {
-            true => market(mapper, told, [publisher, offer, sku]),
-            false => distribution(mapper, told, [publisher, offer, sku]),
+            true => market(mapper, settings, [publisher, offer, sku]),
+            false => distribution(mapper, settings, [publisher, offer, sku]),
         };
     }
     if source.starts_with("/subscriptions/") || source.contains("${") {
@@ -411,7 +417,7 @@ fn chroot(
     }
     let message =
         format!("`source` is {source:?}, which is neither an Azure image nor an Azure disk");
-    Err(mapper.refuse(told.span, message, FROM))
+    Err(mapper.refuse(settings.span, message, FROM))
 }
 
 fn only_sudo(wrapper: &str) -> bool {
@@ -436,22 +442,22 @@ fn latest_cloud_release(url: &str) -> Option<(BaseDistribution, &'static str)> {
 
 fn qemu(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     first: &mut Option<TemplatePart>,
 ) -> MapResult<BaseImage> {
-    let mut urls = mapper.texts(told, "iso_url")?;
-    urls.extend(mapper.texts(told, "iso_urls")?);
+    let mut urls = mapper.texts(settings, "iso_url")?;
+    urls.extend(mapper.texts(settings, "iso_urls")?);
     urls.retain(|url| !url.is_empty());
     let url = urls.first().cloned().unwrap_or_default();
     let is_disc = url.to_lowercase().ends_with(".iso");
-    if is_disc || !mapper.is_true(told, "disk_image") {
-        return installer::map(mapper, told, &urls, first);
+    if is_disc || !mapper.is_true(settings, "disk_image") {
+        return installer::map(mapper, settings, &urls, first);
     }
     let fresh = latest_cloud_release(&url);
-    *first = seed::map(mapper, told, fresh.is_some())?;
-    let span = told
+    *first = seed::map(mapper, settings, fresh.is_some())?;
+    let span = settings
         .get("iso_url")
-        .map_or(told.span, |setting| setting.span);
+        .map_or(settings.span, |setting| setting.span);
     let file = |place| {
         Ok(BaseImage::File(BaseFile {
             format: FileFormat::Disk,
@@ -468,7 +474,7 @@ fn qemu(
         let message = format!("`iso_url` is {url:?}, which is not an HTTP(S) URL");
         return Err(mapper.refuse(span, message, "use a URL that begins with https://"));
     }
-    let checksum = mapper.text(told, "iso_checksum")?.unwrap_or_default();
+    let checksum = mapper.text(settings, "iso_checksum")?.unwrap_or_default();
     if let Some((distribution, release)) = fresh
         && (checksum.contains("://") || matches!(checksum.as_str(), "" | "none"))
     {
@@ -478,7 +484,7 @@ fn qemu(
             release,
         });
     }
-    let checksum = checksum_of(mapper, told, &url, &checksum)?;
+    let checksum = checksum_of(mapper, settings, &url, &checksum)?;
     file(FilePlace::Url { url, checksum })
 }
 
@@ -486,30 +492,30 @@ fn qemu(
 /// machine that the pipeline must replace.
 pub(super) fn local(
     mapper: &mut BuildMapper<'_>,
-    written: &str,
+    raw_path: &str,
     span: HclSpan,
 ) -> MapResult<FilePlace> {
-    let found = find(mapper.around.files, mapper.around.folder, written);
+    let resolved_path = find(mapper.around.files, mapper.around.folder, raw_path);
     let kind = |path: &String| mapper.around.files.kind(path);
-    match found.as_ref().ok().and_then(kind) {
-        Some(FileKind::File) => Ok(FilePlace::Path(found.unwrap_or_default())),
+    match resolved_path.as_ref().ok().and_then(kind) {
+        Some(FileKind::File) => Ok(FilePlace::Path(resolved_path.unwrap_or_default())),
         Some(FileKind::Folder) => {
-            let message = format!("`{written}` is a directory, not a disk");
+            let message = format!("`{raw_path}` is a directory, not a disk");
             Err(mapper.refuse(span, message, "name the disk's file"))
         }
         None if mapper.is_open => {
             // A path that contains a variable without a value is still unknown.
-            if !written.contains("${") {
-                mapper.absent.insert(written.to_owned());
+            if !raw_path.contains("${") {
+                mapper.absent.insert(raw_path.to_owned());
             }
-            Ok(FilePlace::Path(written.to_owned()))
+            Ok(FilePlace::Path(raw_path.to_owned()))
         }
         None => {
             let message =
-                format!("`{written}` is not in the repository, and workers do not have it");
+                format!("`{raw_path}` is not in the repository, and workers do not have it");
             let hint = format!(
                 "add a download URL next to `template`: {}",
-                download(written)
+                download(raw_path)
             );
             let problem = TemplateProblem::reference(span, message).hint(hint);
             Err(mapper.problems.push(problem))
@@ -518,32 +524,34 @@ pub(super) fn local(
 }
 
 /// The pipeline entry that tells workers where to download a file.
-pub(crate) fn download(written: &str) -> String {
-    let url = match written.contains("://") {
-        true => written,
+pub(crate) fn download(raw_url: &str) -> String {
+    let url = match raw_url.contains("://") {
+        true => raw_url,
         false => "https://...",
     };
-    format!("`downloads: {{ \"{written}\": {{ url: \"{url}\", sha256: ... }} }}`")
+    format!("`downloads: {{ \"{raw_url}\": {{ url: \"{url}\", sha256: ... }} }}`")
 }
 
 /// A remote disk's checksum from the template: the digest itself, or where to find it.
 pub(super) fn checksum_of(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     url: &str,
-    written: &str,
+    raw_checksum: &str,
 ) -> MapResult<Checksum> {
-    let span = told
+    let span = settings
         .get("iso_checksum")
-        .or_else(|| told.get("iso_checksum_url"))
-        .map_or(told.span, |setting| setting.span);
+        .or_else(|| settings.get("iso_checksum_url"))
+        .map_or(settings.span, |setting| setting.span);
     // Legacy JSON templates use a separate setting.
-    let beside = mapper.text(told, "iso_checksum_url")?.unwrap_or_default();
-    let list = match written {
+    let beside = mapper
+        .text(settings, "iso_checksum_url")?
+        .unwrap_or_default();
+    let list = match raw_checksum {
         "" | "none" if !beside.is_empty() => Some(beside.as_str()),
-        _ => written.strip_prefix("file:"),
+        _ => raw_checksum.strip_prefix("file:"),
     };
-    if mapper.is_open && (url.contains("${") || written.contains("${")) {
+    if mapper.is_open && (url.contains("${") || raw_checksum.contains("${")) {
         return Ok(Checksum::Digits(HashFunction::Sha256, "0".repeat(64)));
     }
     if let Some(list) = list.filter(|list| list.starts_with("http")) {
@@ -552,21 +560,21 @@ pub(super) fn checksum_of(
     if let Some(list) = list {
         let (path, _) = mapper.path(list, span)?;
         let text = mapper.read(&path, span)?;
-        let found = Checksum::in_list(&String::from_utf8_lossy(&text), url);
-        return found.ok_or_else(|| {
+        let checksum = Checksum::in_list(&String::from_utf8_lossy(&text), url);
+        return checksum.ok_or_else(|| {
             let message = format!("{path} has no checksum for {url}");
             let hint = "`curl -L URL | sha256sum` prints one";
             mapper.refuse(span, message, hint)
         });
     }
-    let digits = match written.split_once(':') {
+    let digits = match raw_checksum.split_once(':') {
         Some((function, digits)) if HashFunction::ALL.iter().any(|f| f.as_str() == function) => {
             digits
         }
-        _ => written,
+        _ => raw_checksum,
     };
     Checksum::of(digits.trim()).ok_or_else(|| {
-        let message = format!("`iso_checksum` is {written:?}; a remote disk needs one here");
+        let message = format!("`iso_checksum` is {raw_checksum:?}; a remote disk needs one here");
         let hint = format!(
             "`curl -L URL | sha256sum` prints it; add it next to `template`: {}",
             download(url)
@@ -576,9 +584,9 @@ pub(super) fn checksum_of(
 }
 
 /// Infers the architecture from the source's names.
-pub(super) fn arch(told: &BlockSettings) -> Arch {
+pub(super) fn arch(settings: &BlockSettings) -> Arch {
     let names = ["image_sku", "source", "iso_url", "iso_urls", "qemu_binary"];
-    let texts = names.iter().filter_map(|name| told.get(name));
+    let texts = names.iter().filter_map(|name| settings.get(name));
     let is_arm = texts.map(|setting| setting.value.to_json().to_string());
     let is_arm = is_arm.into_iter().any(|text| {
         let text = text.to_lowercase();
@@ -588,21 +596,22 @@ pub(super) fn arch(told: &BlockSettings) -> Arch {
 }
 
 /// The disk size that the template specifies, if any.
-fn disk(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> DiskSpec {
-    let gibibytes = mapper.text(told, "os_disk_size_gb").ok().flatten();
-    let written = match gibibytes {
+fn disk(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> DiskSpec {
+    let gibibytes = mapper.text(settings, "os_disk_size_gb").ok().flatten();
+    let size_text = match gibibytes {
         Some(number) => Some(format!("{number}G")),
-        None => mapper.text(told, "disk_size").ok().flatten(),
+        None => mapper.text(settings, "disk_size").ok().flatten(),
     };
-    let keeps_size = mapper.is_true(told, "skip_resize_disk");
-    let Some(written) = written.filter(|written| !written.contains("${") && !keeps_size) else {
+    let keeps_size = mapper.is_true(settings, "skip_resize_disk");
+    let Some(size_text) = size_text.filter(|size_text| !size_text.contains("${") && !keeps_size)
+    else {
         return DiskSpec {
             size: None,
             boot: oast_model::pipeline::BOOT_CHAIN,
             kernel_args: Vec::new(),
         };
     };
-    let text = written.trim().to_uppercase();
+    let text = size_text.trim().to_uppercase();
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     // A bare number is in MiB.
     let unit = match text[digits.len()..].trim_end_matches(['B', 'I']) {
@@ -614,8 +623,8 @@ fn disk(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> DiskSpec {
     let size = digits.parse::<u64>().ok().zip(unit);
     let size = size.and_then(|(number, unit)| number.checked_mul(unit));
     if size.is_none() {
-        let message = format!("the disk's size {written:?} is not valid");
-        mapper.refuse(told.span, message, "write it as `20G`");
+        let message = format!("the disk's size {size_text:?} is not valid");
+        mapper.refuse(settings.span, message, "write it as `20G`");
     }
     DiskSpec {
         size: size.map(ByteSize::from_bytes),
@@ -624,28 +633,28 @@ fn disk(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> DiskSpec {
     }
 }
 
-fn destination(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> ImageDestination {
+fn destination(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> ImageDestination {
     // This is only a suggestion for a pipeline file, so missing or invalid values do not matter.
-    let known = mapper.problems.clone();
+    let saved_problems = mapper.problems.clone();
     let was_open = std::mem::replace(&mut mapper.is_open, true);
     let needs = mapper.needs.clone();
-    let mut found = ImageDestination::default();
-    if let Some(gallery) = told.blocks("shared_image_gallery_destination").next() {
-        found.image = mapper.text(gallery, "image_name").ok().flatten();
-        found.regions = mapper
+    let mut destination = ImageDestination::default();
+    if let Some(gallery) = settings.blocks("shared_image_gallery_destination").next() {
+        destination.image = mapper.text(gallery, "image_name").ok().flatten();
+        destination.regions = mapper
             .texts(gallery, "replication_regions")
             .unwrap_or_default();
         for region in gallery.blocks("target_region") {
-            found
+            destination
                 .regions
                 .extend(mapper.text(region, "name").ok().flatten());
         }
     }
-    if found.image.is_none() {
-        found.image = mapper.text(told, "managed_image_name").ok().flatten();
+    if destination.image.is_none() {
+        destination.image = mapper.text(settings, "managed_image_name").ok().flatten();
     }
     mapper.is_open = was_open;
     mapper.needs = needs;
-    *mapper.problems = known;
-    found
+    *mapper.problems = saved_problems;
+    destination
 }

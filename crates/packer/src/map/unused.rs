@@ -57,12 +57,12 @@ const LASTING: [(&str, &str, &str); 7] = [
 /// Warns about unread settings that are misspelled or would change the image. Returns a part that
 /// names the others.
 pub(super) fn report(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Option<TemplatePart> {
-    let known = known_settings(&source.label);
+    let known_names = known_settings(&source.label);
     let mut harmless: Vec<String> = Vec::new();
     for (name, span) in source.unknown() {
-        let is_unknown = !known.is_empty() && !known.contains(&name.as_str());
+        let is_unknown = !known_names.is_empty() && !known_names.contains(&name.as_str());
         let problem = match is_unknown {
-            true => Some(unknown(source, &name, span, &known)),
+            true => Some(unknown(source, &name, span, &known_names)),
             false => misspelled_login(source, &name, span).or_else(|| lasting(source, &name, span)),
         };
         match problem {
@@ -70,7 +70,11 @@ pub(super) fn report(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Op
             None => harmless.push(format!("`{name}`")),
         }
     }
-    for block in source.inner_blocks().iter().filter(|_| !known.is_empty()) {
+    for block in source
+        .inner_blocks()
+        .iter()
+        .filter(|_| !known_names.is_empty())
+    {
         warn_about_unknown(mapper, block, &block.kind);
     }
     harmless.dedup();
@@ -88,10 +92,10 @@ pub(super) fn report(mapper: &mut BuildMapper<'_>, source: &BlockSettings) -> Op
 
 /// Warns about the settings that a block of this type does not have, if the type is known.
 pub(super) fn warn_about_unknown(mapper: &mut BuildMapper<'_>, block: &BlockSettings, kind: &str) {
-    let known = known_settings(kind);
+    let known_names = known_settings(kind);
     for (name, span) in block.unknown() {
-        if !known.is_empty() && !known.contains(&name.as_str()) {
-            let near = nearest(&name, known.iter().copied());
+        if !known_names.is_empty() && !known_names.contains(&name.as_str()) {
+            let near = nearest(&name, known_names.iter().copied());
             let problem = TemplateProblem::unknown_key(span, &name, &format!("`{kind}`"), near);
             mapper.problems.push(problem.warning());
         }
@@ -107,9 +111,19 @@ fn known_settings(kind: &str) -> Vec<&'static str> {
         .collect()
 }
 
-fn unknown(source: &BlockSettings, name: &str, span: HclSpan, known: &[&str]) -> TemplateProblem {
+fn unknown(
+    source: &BlockSettings,
+    name: &str,
+    span: HclSpan,
+    known_names: &[&str],
+) -> TemplateProblem {
     let owner = format!("source `{}`", source.label);
-    TemplateProblem::unknown_key(span, name, &owner, nearest(name, known.iter().copied()))
+    TemplateProblem::unknown_key(
+        span,
+        name,
+        &owner,
+        nearest(name, known_names.iter().copied()),
+    )
 }
 
 /// The settings of most sources are not known, but a mistake in this one changes who runs the steps.

@@ -12,10 +12,10 @@ use crate::settings::BlockSettings;
 
 pub(super) fn map(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     notes: &mut Vec<String>,
 ) -> MapResult<Vec<BakeStep>> {
-    told.ignore([
+    settings.ignore([
         "content",
         "destination",
         "direction",
@@ -23,14 +23,14 @@ pub(super) fn map(
         "source",
         "sources",
     ]);
-    let Some(to) = mapper.text(told, "destination")? else {
+    let Some(to) = mapper.text(settings, "destination")? else {
         let message = "a `file` provisioner needs `destination`";
         return Err(mapper
             .problems
-            .push(TemplateProblem::expression(told.span, message)));
+            .push(TemplateProblem::expression(settings.span, message)));
     };
     if mapper
-        .text(told, "direction")?
+        .text(settings, "direction")?
         .is_some_and(|direction| direction != "upload")
     {
         let note =
@@ -38,7 +38,7 @@ pub(super) fn map(
         notes.push(note.to_owned());
         return Ok(Vec::new());
     }
-    let mut to = target(mapper, told, &to)?;
+    let mut to = target(mapper, settings, &to)?;
     let is_on_d = to.to_lowercase().starts_with("d:") && is_temporary(&to);
     if mapper.on_azure && mapper.os == OsFamily::Windows && is_on_d {
         let note = format!(
@@ -53,9 +53,9 @@ pub(super) fn map(
             "`{to}` is on the VM's temporary disk, which is empty when a later step starts on another VM"
         );
         let hint = "use a directory on the OS disk";
-        return Err(mapper.refuse(told.span, message, hint));
+        return Err(mapper.refuse(settings.span, message, hint));
     }
-    if let Some(content) = mapper.text(told, "content")?
+    if let Some(content) = mapper.text(settings, "content")?
         && mapper.os == OsFamily::Windows
     {
         let text = |text: &str| text.replace('\'', "''");
@@ -65,9 +65,13 @@ pub(super) fn map(
             to = text(&to),
         ));
         let name = format!("write {to}");
-        return Ok(vec![mapper.step(told, Some(name), StepAction::Run(run))]);
+        return Ok(vec![mapper.step(
+            settings,
+            Some(name),
+            StepAction::Run(run),
+        )]);
     }
-    if let Some(content) = mapper.text(told, "content")? {
+    if let Some(content) = mapper.text(settings, "content")? {
         // Packer uploads a temporary file, which only its owner can read.
         let umask = mapper.login.as_ref().map_or("", |_| "umask 077\n");
         let (content, file) = (quoted(&content), word(&to));
@@ -76,22 +80,26 @@ pub(super) fn map(
         run.machine = true;
         run.network = oast_model::pipeline::StepNetwork::None;
         let name = format!("write {to}");
-        return Ok(vec![mapper.step(told, Some(name), StepAction::Run(run))]);
+        return Ok(vec![mapper.step(
+            settings,
+            Some(name),
+            StepAction::Run(run),
+        )]);
     }
-    let mut sources = mapper.list(told, "source")?;
-    sources.extend(mapper.list(told, "sources")?);
+    let mut sources = mapper.list(settings, "source")?;
+    sources.extend(mapper.list(settings, "sources")?);
     if sources.is_empty() {
         let message = "a `file` provisioner needs `source`, `sources` or `content`";
         return Err(mapper
             .problems
-            .push(TemplateProblem::expression(told.span, message)));
+            .push(TemplateProblem::expression(settings.span, message)));
     }
     let mut steps = Vec::new();
     let target = to;
     for source in sources {
         let to = &target;
-        let written = mapper.text_of(&source.value, source.span, &[])?;
-        let (from, kind) = mapper.path(&written, source.span)?;
+        let raw_path = mapper.text_of(&source.value, source.span, &[])?;
+        let (from, kind) = mapper.path(&raw_path, source.span)?;
         let name = from.rsplit('/').next().unwrap_or(&from).to_owned();
         if mapper.os == OsFamily::Windows && kind == FileKind::File {
             let text = mapper.read(&from, source.span)?;
@@ -102,13 +110,13 @@ pub(super) fn map(
             }
         }
         if mapper.has_logins && mapper.os == OsFamily::Linux {
-            let copy = upload(mapper, &from, &written, to);
-            steps.push(mapper.step(told, None, StepAction::Copy(copy)));
+            let copy = upload(mapper, &from, &raw_path, to);
+            steps.push(mapper.step(settings, None, StepAction::Copy(copy)));
             continue;
         }
         // `folder/` copies the directory's content. `folder` is copied into the target if that
         // exists, and otherwise becomes the target.
-        let is_named = kind == FileKind::Folder && !written.ends_with('/') && !name.is_empty();
+        let is_named = kind == FileKind::Folder && !raw_path.ends_with('/') && !name.is_empty();
         let inside = format!("{}/{name}", to.trim_end_matches('/'));
         let is_there = mapper.os == OsFamily::Windows || THERE.contains(&to.trim_end_matches('/'));
         let (to, then) = match is_named {
@@ -118,19 +126,19 @@ pub(super) fn map(
         };
         let copy = CopyFiles::new(if from.is_empty() { "." } else { &from }, to);
         let title = then.is_some().then(|| format!("fetch {}", copy.from));
-        steps.push(mapper.step(told, title, StepAction::Copy(copy)));
+        steps.push(mapper.step(settings, title, StepAction::Copy(copy)));
         if let Some(run) = then {
             let title = format!("upload {name} to {target}");
-            steps.push(mapper.step(told, Some(title), StepAction::Run(run)));
+            steps.push(mapper.step(settings, Some(title), StepAction::Run(run)));
         }
     }
     Ok(steps)
 }
 
-/// The upload of the repository's path `from`, which the template names as `written`.
-fn upload(mapper: &BuildMapper<'_>, from: &str, written: &str, to: &str) -> CopyFiles {
+/// The upload of the repository's path `from`, which the template names as `raw_path`.
+fn upload(mapper: &BuildMapper<'_>, from: &str, raw_path: &str, to: &str) -> CopyFiles {
     // `folder/` and `folder/.` mean the directory's content, and the top directory has no name.
-    let is_content = written.ends_with('/') || written.rsplit('/').next() == Some(".");
+    let is_content = raw_path.ends_with('/') || raw_path.rsplit('/').next() == Some(".");
     let from = match from {
         "" => "./".to_owned(),
         from if is_content => format!("{from}/"),
@@ -191,14 +199,14 @@ fn put(to: &str, inside: &str) -> RunStep {
 }
 
 /// The path in the image. A relative path is in the home directory, which is `~` for a login.
-fn target(mapper: &mut BuildMapper<'_>, told: &BlockSettings, to: &str) -> MapResult<String> {
+fn target(mapper: &mut BuildMapper<'_>, settings: &BlockSettings, to: &str) -> MapResult<String> {
     if mapper.os == OsFamily::Windows {
         return Ok(to.to_owned());
     }
     if to.contains('\\') || to.get(1..2) == Some(":") {
         let message = format!("`{to}` is a Windows path");
         return Err(mapper.refuse(
-            told.span,
+            settings.span,
             message,
             "set `os_type = \"Windows\"` in the source",
         ));

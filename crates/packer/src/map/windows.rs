@@ -52,23 +52,23 @@ const KNOWN: [&str; 22] = [
 /// `powershell` and `windows-shell`.
 pub(super) fn scripts(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
     notes: &mut Vec<String>,
 ) -> MapResult<Vec<BakeStep>> {
-    told.ignore(KNOWN);
-    let common = shell::base_run_step(mapper, told)?;
-    let inline = mapper.texts(told, "inline")?;
-    let mut files = mapper.list(told, "script")?;
-    files.extend(mapper.list(told, "scripts")?);
-    let is_batch = told.label == "windows-shell";
+    settings.ignore(KNOWN);
+    let common = shell::base_run_step(mapper, settings)?;
+    let inline = mapper.texts(settings, "inline")?;
+    let mut files = mapper.list(settings, "script")?;
+    files.extend(mapper.list(settings, "scripts")?);
+    let is_batch = settings.label == "windows-shell";
     if inline.is_empty() && files.is_empty() && !mapper.is_open {
         let message = format!(
             "a `{}` provisioner needs `inline`, `script` or `scripts`",
-            told.label
+            settings.label
         );
         return Err(mapper
             .problems
-            .push(TemplateProblem::expression(told.span, message)));
+            .push(TemplateProblem::expression(settings.span, message)));
     }
     let mut steps = Vec::new();
     let text = inline.join("\n");
@@ -84,12 +84,12 @@ pub(super) fn scripts(
                 shell::short(line)
             );
             let hint = "do it earlier, in a provisioner without Sysprep";
-            return Err(mapper.refuse(told.span, message, hint));
+            return Err(mapper.refuse(settings.span, message, hint));
         }
     };
     let sealing = mapper.sealing.iter().find(|name| text.contains(*name));
     if let Some(name) = sealing.cloned() {
-        return Err(refuse_sysprep(mapper, &name, told.span));
+        return Err(refuse_sysprep(mapper, &name, settings.span));
     }
     if !inline.is_empty() {
         let mut run = common.clone();
@@ -101,13 +101,13 @@ pub(super) fn scripts(
             true => temp_disk_copy_command() + &command,
             false => command,
         };
-        steps.push(mapper.step(told, Some(first(&inline)), StepAction::Run(run)));
+        steps.push(mapper.step(settings, Some(first(&inline)), StepAction::Run(run)));
     }
     for file in files {
-        let written = mapper.text_of(&file.value, file.span, &[])?;
-        let (path, kind) = mapper.path(&written, file.span)?;
+        let raw_path = mapper.text_of(&file.value, file.span, &[])?;
+        let (path, kind) = mapper.path(&raw_path, file.span)?;
         if kind == FileKind::Folder {
-            let message = format!("`{written}` is a directory, not a script");
+            let message = format!("`{raw_path}` is a directory, not a script");
             return Err(mapper
                 .problems
                 .push(TemplateProblem::expression(file.span, message)));
@@ -140,7 +140,7 @@ pub(super) fn scripts(
             }
             Err(_) => return Err(refuse_sysprep(mapper, &path, file.span)),
         };
-        steps.push(mapper.step(told, title, StepAction::Run(run)));
+        steps.push(mapper.step(settings, title, StepAction::Run(run)));
     }
     Ok(steps)
 }
@@ -148,8 +148,8 @@ pub(super) fn scripts(
 /// Whether a script refers to files that were put on the temporary disk.
 fn names_temporary(mapper: &BuildMapper<'_>, script: &str) -> bool {
     let script = script.to_lowercase().replace('\\', "/");
-    let named = |place: &String| script.contains(place.trim_end_matches('/'));
-    mapper.laid_out.iter().any(named)
+    let is_mentioned = |place: &String| script.contains(place.trim_end_matches('/'));
+    mapper.laid_out.iter().any(is_mentioned)
 }
 
 fn refuse_sysprep(mapper: &mut BuildMapper<'_>, script: &str, span: HclSpan) -> ErrorReported {
@@ -180,19 +180,19 @@ fn batch(lines: &[String]) -> String {
 /// Maps `windows-update`: the search, and the filters that include or exclude updates.
 pub(super) fn updates(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<Vec<BakeStep>> {
-    told.ignore([
+    settings.ignore([
         "search_criteria",
         "filters",
         "update_limit",
         "restart_timeout",
     ]);
-    let search = mapper.text(told, "search_criteria")?;
+    let search = mapper.text(settings, "search_criteria")?;
     let search = search.unwrap_or_else(|| UPDATES.to_owned());
-    let limit = mapper.number(told, "update_limit")?.unwrap_or(1000);
+    let limit = mapper.number(settings, "update_limit")?.unwrap_or(1000);
     let mut chosen = String::new();
-    for filter in mapper.texts(told, "filters")? {
+    for filter in mapper.texts(settings, "filters")? {
         let (what, expression) = filter.split_once(':').unwrap_or(("", ""));
         let decides = match what.trim() {
             "include" => "$true",
@@ -202,7 +202,7 @@ pub(super) fn updates(
                     format!("the filter `{filter}` begins with neither `include:` nor `exclude:`");
                 return Err(mapper
                     .problems
-                    .push(TemplateProblem::expression(told.span, message)));
+                    .push(TemplateProblem::expression(settings.span, message)));
             }
         };
         // The first matching filter decides, as in the plugin.
@@ -222,13 +222,13 @@ pub(super) fn updates(
          if ($result -gt 3) {{ \"installing ended with $result\"; exit 1 }}\n",
         search.replace('\'', "''")
     );
-    let (timeout, retries) = mapper.limits(told)?;
+    let (timeout, retries) = mapper.limits(settings)?;
     let step = |round: u32| {
         let mut run = RunStep::new(command.clone());
         run.timeout = timeout;
         run.retries = retries;
         let name = format!("Windows updates, round {round} of {ROUNDS}");
-        mapper.step(told, Some(name), StepAction::Run(run))
+        mapper.step(settings, Some(name), StepAction::Run(run))
     };
     Ok((1..=ROUNDS).map(step).collect())
 }

@@ -109,13 +109,14 @@ pub(super) fn read(
             }
             ("hcp_packer_registry", 0) => warn_about_registry(block.span, problems),
             (known, count) if BLOCKS.contains(&known) => {
-                let wanted = match known {
+                let expected_labels = match known {
                     "variable" | "local" => "its name in quotes",
                     "data" | "source" => "its type and its name in quotes",
                     _ => "no name",
                 };
-                let message =
-                    format!("`{known}` must be followed by {wanted}, found {count} labels");
+                let message = format!(
+                    "`{known}` must be followed by {expected_labels}, found {count} labels"
+                );
                 problems.push(TemplateProblem::syntax(block.span, message));
             }
             (other, _) => {
@@ -226,9 +227,9 @@ fn variable(block: HclBlock, template: &mut ParsedTemplate, problems: &mut Templ
             "sensitive" | "nullable" | "ephemeral" => {}
             other => {
                 let message = format!("unknown key `{other}` in a variable");
-                let known = ["type", "default", "description", "sensitive", "validation"];
+                let known_keys = ["type", "default", "description", "sensitive", "validation"];
                 let mut problem = TemplateProblem::syntax(attribute.span, message);
-                if let Some(near) = nearest(other, known) {
+                if let Some(near) = nearest(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);
@@ -268,14 +269,14 @@ fn is_computed(item: &HclExpr) -> bool {
     is_computed
 }
 
-/// Warns about the attributes of a block that are not among the `known` ones.
-fn check_keys(block: &HclBlock, known: &[&str], problems: &mut TemplateProblems) {
+/// Warns about the attributes of a block that are not among the `known_keys` ones.
+fn check_keys(block: &HclBlock, known_keys: &[&str], problems: &mut TemplateProblems) {
     for attribute in &block.body.attributes {
         let name = attribute.name.as_str();
-        if !known.contains(&name) {
+        if !known_keys.contains(&name) {
             let (owner, near) = (
                 format!("`{}`", block.kind),
-                nearest(name, known.iter().copied()),
+                nearest(name, known_keys.iter().copied()),
             );
             problems
                 .push(TemplateProblem::unknown_key(attribute.span, name, &owner, near).warning());
@@ -310,7 +311,7 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                 }
                 for item in items {
                     // `source.qemu.web` without quotes means the same.
-                    let written = match &item.kind {
+                    let source_reference = match &item.kind {
                         ExprKind::Field(of, name) => match &of.kind {
                             ExprKind::Field(_, kind) => Some(format!("{kind}.{name}")),
                             ExprKind::Name(kind) => Some(format!("{kind}.{name}")),
@@ -318,9 +319,9 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
                         },
                         _ => item.literal().map(str::to_owned),
                     };
-                    match written {
-                        Some(written) => build.sources.push(BuildSource {
-                            reference: reference(&written),
+                    match source_reference {
+                        Some(source_reference) => build.sources.push(BuildSource {
+                            reference: reference(&source_reference),
                             span: item.span,
                             body: HclBody::default(),
                             item: None,
@@ -335,9 +336,9 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
             }
             other => {
                 let message = format!("unknown key `{other}` in a build");
-                let known = ["name", "description", "sources"];
+                let known_keys = ["name", "description", "sources"];
                 let mut problem = TemplateProblem::syntax(attribute.span, message);
-                if let Some(near) = nearest(other, known) {
+                if let Some(near) = nearest(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);
@@ -368,12 +369,12 @@ fn build(block: HclBlock, problems: &mut TemplateProblems) -> BuildBlock {
             "post-processors" => build.processors.push(inner.body.blocks),
             "hcp_packer_registry" => warn_about_registry(inner.span, problems),
             other => {
-                let known = ["source", "provisioner", "post-processor", "post-processors"];
+                let known_keys = ["source", "provisioner", "post-processor", "post-processors"];
                 let mut problem = TemplateProblem::syntax(
                     inner.span,
                     format!("unknown block `{other}` in a build"),
                 );
-                if let Some(near) = nearest(other, known) {
+                if let Some(near) = nearest(other, known_keys) {
                     problem = problem.hint(format!("did you mean `{near}`?"));
                 }
                 problems.push(problem);

@@ -162,8 +162,8 @@ fn block(json: &JsonNode, word: &str, problems: &mut TemplateProblems) -> Option
     body.attributes = attributes;
     let blocks: Vec<HclAttribute> = blocks;
     for inner in blocks {
-        if let Some(found) = json.get(&inner.name) {
-            let attributes = found
+        if let Some(nested_json) = json.get(&inner.name) {
+            let attributes = nested_json
                 .entries()
                 .iter()
                 .map(|(name, span, value)| HclAttribute {

@@ -35,13 +35,13 @@ impl HclParser<'_> {
         kind: ExprKind,
         start: usize,
     ) -> Result<HclExpr, ErrorReported> {
-        let made = HclExpr::new(kind, self.span(start));
-        if made.is_too_high() {
+        let expr = HclExpr::new(kind, self.span(start));
+        if expr.is_too_high() {
             return Err(
                 self.syntax_error(start, "this expression is too long; split it with `locals`")
             );
         }
-        Ok(made)
+        Ok(expr)
     }
 
     /// Operators that bind at least as strongly as `least`.
@@ -123,17 +123,17 @@ impl HclParser<'_> {
     /// `*]` after an opening bracket.
     fn star_alone(&mut self) -> bool {
         let before = self.at;
-        let found = self.within(true, |parser| {
+        let is_match = self.within(true, |parser| {
             parser.skip_whitespace();
             let star = parser.take("*");
             parser.skip_whitespace();
             Ok(star && parser.take("]"))
         });
-        let found = found == Ok(true);
-        if !found {
+        let is_match = is_match == Ok(true);
+        if !is_match {
             self.at = before;
         }
-        found
+        is_match
     }
 
     /// `expression]` after an opening bracket.

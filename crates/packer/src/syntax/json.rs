@@ -49,8 +49,8 @@ impl JsonNode {
 
     /// The value of a key. For a duplicate key the last one wins, as in Packer.
     pub fn get(&self, name: &str) -> Option<&JsonNode> {
-        let found = self.entries().iter().rev().find(|(key, ..)| key == name);
-        found.map(|(.., value)| value)
+        let entry = self.entries().iter().rev().find(|(key, ..)| key == name);
+        entry.map(|(.., value)| value)
     }
 
     /// The text, if the value is a string.
@@ -117,9 +117,9 @@ impl JsonReader<'_> {
 
     fn take(&mut self, byte: u8) -> bool {
         self.skip_whitespace();
-        let found = self.peek() == Some(byte);
-        self.at += usize::from(found);
-        found
+        let is_match = self.peek() == Some(byte);
+        self.at += usize::from(is_match);
+        is_match
     }
 
     fn value(&mut self) -> JsonResult<JsonNode> {
@@ -154,8 +154,8 @@ impl JsonReader<'_> {
                     ("null", JsonKind::Null),
                 ];
                 let rest = &self.text[start..];
-                let found = words.into_iter().find(|(word, _)| rest.starts_with(word));
-                let Some((word, kind)) = found else {
+                let entry = words.into_iter().find(|(word, _)| rest.starts_with(word));
+                let Some((word, kind)) = entry else {
                     return self.syntax_error("a value is expected here");
                 };
                 self.at += word.len();

@@ -79,11 +79,11 @@ impl<'a> HclParser<'a> {
     }
 
     pub(super) fn take(&mut self, token: &str) -> bool {
-        let found = self.text.as_bytes()[self.at..].starts_with(token.as_bytes());
-        if found {
+        let is_match = self.text.as_bytes()[self.at..].starts_with(token.as_bytes());
+        if is_match {
             self.at += token.len();
         }
-        found
+        is_match
     }
 
     /// Reports a syntax error that starts at byte `start`.
@@ -108,9 +108,9 @@ impl<'a> HclParser<'a> {
         ErrorReported
     }
 
-    pub(super) fn unexpected(&mut self, wanted: &str) -> ErrorReported {
+    pub(super) fn unexpected(&mut self, expected: &str) -> ErrorReported {
         let start = self.at;
-        let found = match self.rest().chars().next() {
+        let actual = match self.rest().chars().next() {
             None => "the file ends".to_owned(),
             Some('\n' | '\r') => "the line ends".to_owned(),
             Some(c) => {
@@ -118,9 +118,9 @@ impl<'a> HclParser<'a> {
                 format!("found `{}`", c.escape_debug())
             }
         };
-        let noted = self.syntax_error(start, format!("expected {wanted}, but {found}"));
+        let error_reported = self.syntax_error(start, format!("expected {expected}, but {actual}"));
         self.at = start;
-        noted
+        error_reported
     }
 
     /// Skips whitespace and comments, and newlines where they are insignificant.

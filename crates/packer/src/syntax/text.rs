@@ -113,9 +113,9 @@ fn pieces(
             while !parser.text.is_char_boundary(parser.at) {
                 parser.at += 1;
             }
-            let noted = parser.syntax_error(start, what);
+            let error_reported = parser.syntax_error(start, what);
             parser.at = parser.text.len();
-            return Err(noted);
+            return Err(error_reported);
         };
         match c {
             '"' if end == DirectiveEnd::Quote => {

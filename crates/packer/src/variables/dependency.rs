@@ -26,15 +26,15 @@ pub(super) fn dependencies_of<'a>(
     expr: &'a HclExpr,
     template: &ParsedTemplate,
 ) -> BTreeSet<DependencyNode<'a>> {
-    let mut named = BTreeSet::new();
+    let mut dependencies = BTreeSet::new();
     expr.references(&mut |root, name, _| match root {
         "local" if template.locals.iter().any(|local| local.name == name) => {
-            named.insert(DependencyNode::Local(name));
+            dependencies.insert(DependencyNode::Local(name));
         }
         "data" if template.data.iter().any(|data| data.labels[0].0 == name) => {
-            named.insert(DependencyNode::Data(name));
+            dependencies.insert(DependencyNode::Data(name));
         }
         _ => {}
     });
-    named
+    dependencies
 }

@@ -129,8 +129,8 @@ impl ChangeContext<'_> {
     }
 
     fn check_member(&self, member: u64) -> Result<(), ChangeError> {
-        let known = self.conf.voters.contains(&member) || self.conf.learners.contains(&member);
-        if known {
+        let is_member = self.conf.voters.contains(&member) || self.conf.learners.contains(&member);
+        if is_member {
             return Ok(());
         }
         if self.members.retired(member) && member != 0 {
@@ -143,13 +143,13 @@ impl ChangeContext<'_> {
     /// Checks that enough of the new voters are reachable to form a quorum.
     fn check_quorum(&self, voters: &BTreeSet<u64>) -> Result<(), ChangeError> {
         let needed = voters.len() / 2 + 1;
-        let answered: Vec<u64> = voters.intersection(&self.answered).copied().collect();
-        if answered.len() >= needed {
+        let responsive_voters: Vec<u64> = voters.intersection(&self.answered).copied().collect();
+        if responsive_voters.len() >= needed {
             return Ok(());
         }
         Err(ChangeError::NoQuorum {
             voters: voters.iter().copied().collect(),
-            answered,
+            answered: responsive_voters,
             needed,
         })
     }
@@ -417,8 +417,8 @@ fn join(
     change_context: &ChangeContext<'_>,
 ) -> Result<ChangePlan, ChangeError> {
     // A member that has already joined may have changed its address since.
-    let known = change_context.members.known.iter();
-    let mut ours = known.filter(|(_, record)| record.stamp == stamp && stamp != 0);
+    let known_members = change_context.members.known.iter();
+    let mut ours = known_members.filter(|(_, record)| record.stamp == stamp && stamp != 0);
     if let Some((member, _)) = ours.next() {
         let members = vec![*member];
         return Ok(ChangePlan::Done(ChangeOutcome { members }));
@@ -535,7 +535,7 @@ pub(crate) fn validate_committed(
             vec![remove.member]
         }
         Some(Wire::Bind(bind)) => {
-            let taken = after.at(&bind.address).filter(|who| *who != bind.member);
+            let address_owner = after.at(&bind.address).filter(|who| *who != bind.member);
             let Some(record) = after.known.get_mut(&bind.member) else {
                 return Err(format!("there is no member {}", bind.member));
             };
@@ -543,7 +543,7 @@ pub(crate) fn validate_committed(
                 return Err(format!("member {} has another data directory", bind.member));
             }
             record.stamp = bind.stamp;
-            match taken {
+            match address_owner {
                 Some(who) => return Err(format!("{} belongs to member {who}", bind.address)),
                 None if !bind.address.is_empty() => record.address.clone_from(&bind.address),
                 None => {}

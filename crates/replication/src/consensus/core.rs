@@ -235,10 +235,10 @@ impl<L: LogStore> RaftCore<L> {
     pub fn tick(&mut self) {
         // A barred member freezes its election timer just before it would campaign. It already
         // considers the leader dead by then, so it still votes for others.
-        let held = self.barred
+        let is_election_held = self.barred
             && !self.leads()
             && self.node.raft.election_elapsed + 2 >= 2 * self.election_ticks;
-        if !held {
+        if !is_election_held {
             self.node.tick();
         }
         self.set_election_timeout();
@@ -250,8 +250,8 @@ impl<L: LogStore> RaftCore<L> {
     }
 
     /// Forbids or allows this member to stand for election.
-    pub fn set_barred(&mut self, barred: bool) {
-        self.barred = barred;
+    pub fn set_barred(&mut self, is_barred: bool) {
+        self.barred = is_barred;
         self.set_election_timeout();
     }
 
@@ -526,10 +526,13 @@ impl<L: LogStore> RaftCore<L> {
         let mut installed = None;
         if !ready.snapshot().is_empty() {
             let snapshot = ready.snapshot();
-            let done = host.install(snapshot)?;
+            let installed_snapshot = host.install(snapshot)?;
             applied = snapshot.get_metadata().index;
-            self.replace_log(&mut write, snapshot, &done);
-            installed = Some((done.offer, snapshot.get_metadata().get_conf_state().clone()));
+            self.replace_log(&mut write, snapshot, &installed_snapshot);
+            installed = Some((
+                installed_snapshot.offer,
+                snapshot.get_metadata().get_conf_state().clone(),
+            ));
         }
         if write.reset || !write.entries.is_empty() || write.hard_state.is_some() {
             let began = write.sync.then(|| self.counters.start_timer()).flatten();
@@ -561,7 +564,12 @@ impl<L: LogStore> RaftCore<L> {
         Ok(true)
     }
 
-    fn replace_log(&self, write: &mut LogWrite, snapshot: &Snapshot, done: &InstalledSnapshot) {
+    fn replace_log(
+        &self,
+        write: &mut LogWrite,
+        snapshot: &Snapshot,
+        installed_snapshot: &InstalledSnapshot,
+    ) {
         let log = &self.node.store().log;
         let metadata = snapshot.get_metadata();
         let mut hard_state: HardState = write
@@ -576,9 +584,9 @@ impl<L: LogStore> RaftCore<L> {
                 term: metadata.term,
             },
             conf_state: metadata.get_conf_state().clone(),
-            members: done.members.clone(),
+            members: installed_snapshot.members.clone(),
             conf_index: metadata.index,
-            state_dir: done.state_dir.clone(),
+            state_dir: installed_snapshot.state_dir.clone(),
             ..meta
         });
         write.reset = true;

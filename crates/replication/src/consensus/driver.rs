@@ -172,7 +172,7 @@ pub fn open_with<M: StateMachine, L: LogStore, R: StateRoot>(
         (incarnation, &membership.address),
         counters.clone(),
     )?;
-    let known = replica
+    let known_stamps = replica
         .log()
         .meta()
         .map(|meta| meta.known_stamps.clone())
@@ -182,7 +182,7 @@ pub fn open_with<M: StateMachine, L: LogStore, R: StateRoot>(
         queue,
         roster: PeerRoster::new(
             identity,
-            known,
+            known_stamps,
             membership.address,
             options.supported_version,
             options.build.clone(),
@@ -284,11 +284,11 @@ impl<M: StateMachine, S> Clone for ResultInbox<M, S> {
 }
 
 impl<M: StateMachine, S> ResultInbox<M, S> {
-    fn put(&self, done: BackgroundResult<M, S>) {
+    fn put(&self, result: BackgroundResult<M, S>) {
         self.done
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .push(done);
+            .push(result);
         // A full queue also wakes the driver, which checks the inbox on every turn.
         let _ = self.queue.try_send(DriverEvent::Wake);
     }
@@ -349,8 +349,8 @@ enum NextStep {
 
 impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
     fn run(mut self, halt: &HaltPolicy) {
-        let ended = std::panic::catch_unwind(AssertUnwindSafe(|| self.drive()));
-        let reason = match ended {
+        let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| self.drive()));
+        let reason = match outcome {
             Ok(Ok(())) => "a stop was requested".to_owned(),
             Ok(Err(reason)) => {
                 halt.stop(&reason);
@@ -429,12 +429,12 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
             };
             self.publish();
             self.deliver();
-            let ended = self.clock.monotonic();
-            if ended - began >= SLOW_TURN {
+            let ended_at = self.clock.monotonic();
+            if ended_at - began >= SLOW_TURN {
                 tracing::warn!(
                     events_ms = (ready - began).as_millis(),
                     turn_ms = (turned - ready).as_millis(),
-                    answers_ms = (ended - turned).as_millis(),
+                    answers_ms = (ended_at - turned).as_millis(),
                     handled,
                     "A Raft round was slow: the disk or the CPU is busy."
                 );
@@ -684,8 +684,8 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> ReplicaDriver<M, L, R> {
     /// Records the address of a peer that is not yet in the local log. A joining member must
     /// respond before it knows its cluster.
     fn remember_peer(&mut self, member: u64, address: String) {
-        let known = |meta: &LogMeta| meta.members.known.contains_key(&member);
-        if !is_address(&address) || self.replica.log().meta().is_some_and(known) {
+        let is_known = |meta: &LogMeta| meta.members.known.contains_key(&member);
+        if !is_address(&address) || self.replica.log().meta().is_some_and(is_known) {
             return;
         }
         let full = self.strangers.len() >= MAX_STRANGERS && !self.strangers.contains_key(&member);

@@ -216,9 +216,9 @@ pub fn open_stores(
     options: &StoreOptions,
 ) -> Result<MemberStores<EngineLog, TreeRoot>, MemberOpenError> {
     disk::make_dir(directory).map_err(MemberOpenError::Disk)?;
-    let written = MemberIdentity::read(directory).map_err(MemberOpenError::Identity)?;
+    let file_identity = MemberIdentity::read(directory).map_err(MemberOpenError::Identity)?;
     let log_directory = directory.join("raft");
-    if written.is_some() && !log_directory.is_dir() {
+    if file_identity.is_some() && !log_directory.is_dir() {
         return Err(MemberOpenError::LogLost {
             place: directory.display().to_string(),
         });
@@ -234,9 +234,9 @@ pub fn open_stores(
                 && log.cluster != file.cluster
         })
     };
-    let written = written.filter(|file| !recovered(file));
-    let found = written.clone().or_else(|| logged.clone());
-    let identity = match found {
+    let file_identity = file_identity.filter(|file| !recovered(file));
+    let stored_identity = file_identity.clone().or_else(|| logged.clone());
+    let identity = match stored_identity {
         Some(identity) => identity,
         None => MemberIdentity {
             cluster: membership.cluster.clone(),
@@ -247,7 +247,7 @@ pub fn open_stores(
     identity
         .check_owner(directory, &membership.cluster, membership.member)
         .map_err(MemberOpenError::Identity)?;
-    if written.is_some() && log.meta().is_none() {
+    if file_identity.is_some() && log.meta().is_none() {
         return Err(MemberOpenError::LogLost {
             place: directory.display().to_string(),
         });
@@ -262,7 +262,7 @@ pub fn open_stores(
         identity,
     };
     initialize_member(&mut stores, membership)?;
-    if written.is_none() {
+    if file_identity.is_none() {
         stores
             .identity
             .write(directory)
@@ -545,8 +545,8 @@ fn load_current<M: StateMachine, L: LogStore, R: StateRoot>(
         Ok(machine) => machine,
         Err(error) => return Ok(Err(chain(&error))),
     };
-    let wanted = state.digest();
-    if wanted.is_some_and(|wanted| machine.view().digest() != wanted) {
+    let expected_digest = state.digest();
+    if expected_digest.is_some_and(|expected_digest| machine.view().digest() != expected_digest) {
         return Ok(Err("its records do not match its description".to_owned()));
     }
     Ok(Ok((state, machine)))

@@ -180,8 +180,8 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         } else {
             3 * NOTE_TICKS
         };
-        let heard = self.heard.iter();
-        heard
+        let last_heard = self.heard.iter();
+        last_heard
             .filter(|(_, at)| **at + window >= self.ticks)
             .map(|(member, _)| *member)
             .chain([self.side.member(&self.core)])
@@ -244,12 +244,12 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     /// # Errors
     /// [`ReplicaError::Core`].
     pub fn learn_stamps(&mut self, stamps: &BTreeMap<u64, u64>) -> Result<(), ReplicaError> {
-        let known = |meta: &crate::store::log::LogMeta| {
+        let is_known = |meta: &crate::store::log::LogMeta| {
             stamps
                 .keys()
                 .all(|member| meta.known_stamps.contains_key(member))
         };
-        if self.core.meta().is_some_and(known) {
+        if self.core.meta().is_some_and(is_known) {
             return Ok(());
         }
         Ok(self.core.update_meta(|meta| {

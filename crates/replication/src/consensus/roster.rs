@@ -147,7 +147,7 @@ impl PeerRoster {
     #[must_use]
     pub fn new(
         identity: MemberIdentity,
-        known: BTreeMap<u64, u64>,
+        known_stamps: BTreeMap<u64, u64>,
         address: String,
         supported_version: u32,
         build: BuildInfo,
@@ -158,17 +158,17 @@ impl PeerRoster {
             store_state: 0,
             build: build.clone(),
         };
-        let said = BTreeMap::from([(identity.member, ours)]);
+        let claims = BTreeMap::from([(identity.member, ours)]);
         PeerRoster {
             identity,
             address,
-            known: Mutex::new(known),
+            known: Mutex::new(known_stamps),
             members: Mutex::default(),
             supported_version,
             build,
             space: OnceLock::new(),
             store_state: AtomicU32::new(0),
-            said: Mutex::new(said),
+            said: Mutex::new(claims),
         }
     }
 
@@ -189,9 +189,10 @@ impl PeerRoster {
     /// been in contact since this process started are absent.
     #[must_use]
     pub fn supported(&self) -> BTreeMap<u64, u32> {
-        let said = self.claims();
-        said.iter()
-            .map(|(member, said)| (*member, said.supported_version))
+        let claims = self.claims();
+        claims
+            .iter()
+            .map(|(member, claims)| (*member, claims.supported_version))
             .collect()
     }
 
@@ -254,16 +255,16 @@ impl PeerRoster {
     #[must_use]
     pub fn peer_header(&self, to: u64) -> PeerHeader {
         let members = self.members();
-        let mut known = self.known().clone();
+        let mut known_stamps = self.known().clone();
         let bound = members.known.iter().filter(|(_, r)| r.stamp != 0);
-        known.extend(bound.map(|(id, r)| (*id, r.stamp)));
+        known_stamps.extend(bound.map(|(id, r)| (*id, r.stamp)));
         drop(members);
         PeerHeader {
             cluster: self.identity.cluster.clone(),
             from: self.identity.member,
             stamp: self.identity.stamp,
             to,
-            known,
+            known: known_stamps,
             address: self.address.clone(),
             supported_version: self.supported_version,
             low_on_space: self.space() != SpaceLevel::Room,
@@ -305,37 +306,37 @@ impl PeerRoster {
         if members.retired(letter.from) {
             return Err(PeerRejection::Removed { from: letter.from });
         }
-        let known = self.known();
+        let known_stamps = self.known();
         let bound = members.known.get(&letter.from);
         let stamp = bound.map(|record| record.stamp).filter(|stamp| *stamp != 0);
         if stamp
-            .or_else(|| known.get(&letter.from).copied())
+            .or_else(|| known_stamps.get(&letter.from).copied())
             .is_some_and(|stamp| stamp != letter.stamp)
         {
             return Err(PeerRejection::Remade { from: letter.from });
         }
-        let said = PeerClaims {
+        let claims = PeerClaims {
             supported_version: letter.supported_version,
             low_on_space: letter.low_on_space,
             store_state: letter.store_state,
             build: letter.build.clone(),
         };
         if letter.from != us.member {
-            self.claims().insert(letter.from, said);
+            self.claims().insert(letter.from, claims);
         }
         let speaks = !letter.address.is_empty();
         let introduce = match bound {
             Some(record) => record.stamp == 0 || speaks && letter.address != record.address,
             None => speaks,
         };
-        let told = letter.known.iter().chain([(&letter.from, &letter.stamp)]);
+        let peer_stamps = letter.known.iter().chain([(&letter.from, &letter.stamp)]);
         // A joining member knows no peers yet, so it accepts reported ones up to a limit.
         let sensible = |member: u64| match members.next {
-            0 => known.len() + letter.known.len() <= MAX_TOLD,
+            0 => known_stamps.len() + letter.known.len() <= MAX_TOLD,
             next => member < next || member == letter.from,
         };
-        let stamps = told
-            .filter(|(member, _)| **member != us.member && !known.contains_key(*member))
+        let stamps = peer_stamps
+            .filter(|(member, _)| **member != us.member && !known_stamps.contains_key(*member))
             .filter(|(member, _)| sensible(**member))
             .map(|(member, stamp)| (*member, *stamp))
             .collect();
@@ -344,9 +345,9 @@ impl PeerRoster {
 
     /// Adds stamps that have been persisted.
     pub fn learn(&self, stamps: &BTreeMap<u64, u64>) {
-        let mut known = self.known();
+        let mut known_stamps = self.known();
         for (member, stamp) in stamps {
-            known.entry(*member).or_insert(*stamp);
+            known_stamps.entry(*member).or_insert(*stamp);
         }
     }
 }

@@ -99,12 +99,12 @@ pub fn replace(path: &Path, content: &[u8]) -> Result<(), FileIoError> {
 /// Removes a file or directory tree, if it exists.
 pub fn remove(path: &Path) -> Result<(), FileIoError> {
     point("something is removed");
-    let gone = if path.is_dir() {
+    let result = if path.is_dir() {
         fs::remove_dir_all(path)
     } else {
         fs::remove_file(path)
     };
-    match gone {
+    match result {
         Err(source) if source.kind() != io::ErrorKind::NotFound => Err(at("remove", path)(source)),
         _ => Ok(()),
     }

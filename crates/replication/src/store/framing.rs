@@ -52,10 +52,10 @@ impl<T> HashingStream<T> {
 
 impl<W: Write> Write for HashingStream<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes)?;
-        self.hasher.update(&bytes[..written]);
-        self.count += written as u64;
-        Ok(written)
+        let bytes_written = self.inner.write(bytes)?;
+        self.hasher.update(&bytes[..bytes_written]);
+        self.count += bytes_written as u64;
+        Ok(bytes_written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

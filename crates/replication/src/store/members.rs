@@ -78,7 +78,7 @@ impl MemberTable {
     /// The initial members of a group.
     #[must_use]
     pub fn founders(addresses: &BTreeMap<u64, String>) -> Self {
-        let known = addresses.iter().map(|(id, address)| {
+        let records = addresses.iter().map(|(id, address)| {
             let record = MemberRecord {
                 address: address.clone(),
                 stamp: 0,
@@ -87,7 +87,7 @@ impl MemberTable {
         });
         MemberTable {
             next: addresses.keys().next_back().map_or(0, |last| last + 1),
-            known: known.collect(),
+            known: records.collect(),
             settled: VecDeque::new(),
         }
     }
@@ -134,8 +134,8 @@ impl MemberTable {
     /// The member with this address.
     #[must_use]
     pub fn at(&self, address: &str) -> Option<u64> {
-        let found = self.known.iter().find(|(_, r)| r.address == address);
-        found.map(|(id, _)| *id)
+        let entry = self.known.iter().find(|(_, r)| r.address == address);
+        entry.map(|(id, _)| *id)
     }
 
     /// The result of an already completed request.
@@ -150,8 +150,8 @@ impl MemberTable {
     /// Addresses by id.
     #[must_use]
     pub fn addresses(&self) -> BTreeMap<u64, String> {
-        let known = self.known.iter().filter(|(_, r)| !r.address.is_empty());
-        known.map(|(id, r)| (*id, r.address.clone())).collect()
+        let records = self.known.iter().filter(|(_, r)| !r.address.is_empty());
+        records.map(|(id, r)| (*id, r.address.clone())).collect()
     }
 
     /// Adds a member. The id must be new.
@@ -190,7 +190,7 @@ impl MemberTable {
     /// Encodes the table for the log's metadata and for snapshot headers.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let known = self.known.iter().map(|(id, record)| {
+        let records = self.known.iter().map(|(id, record)| {
             let wire = RecordWire {
                 address: record.address.clone(),
                 stamp: record.stamp,
@@ -203,7 +203,7 @@ impl MemberTable {
         });
         MembersWire {
             next: self.next,
-            known: known.collect(),
+            known: records.collect(),
             settled: settled.collect(),
         }
         .encode_to_vec()
@@ -216,7 +216,7 @@ impl MemberTable {
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let wire = MembersWire::decode(bytes)
             .map_err(|error| format!("its list of members cannot be read ({error})"))?;
-        let known = wire.known.into_iter().map(|(id, record)| {
+        let records = wire.known.into_iter().map(|(id, record)| {
             let record = MemberRecord {
                 address: record.address,
                 stamp: record.stamp,
@@ -229,7 +229,7 @@ impl MemberTable {
         });
         Ok(MemberTable {
             next: wire.next,
-            known: known.collect(),
+            known: records.collect(),
             settled: settled.collect(),
         })
     }

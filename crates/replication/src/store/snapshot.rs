@@ -287,10 +287,10 @@ impl SnapshotStore {
     ) -> Result<SnapshotFile, SnapshotError> {
         let path = self.path(header.mark.position);
         let temporary = path.with_extension("tmp");
-        let written = self
+        let write_result = self
             .place
             .write(&temporary, |file| write_file(file, &header, records));
-        if let Err(error) = written {
+        if let Err(error) = write_result {
             // The disk is probably full, and a partial file would keep it full.
             let _ = self.place.remove(&temporary);
             return Err(SnapshotError::Disk(disk::at("write", &temporary)(error)));
@@ -391,13 +391,13 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Removes every file except `kept`, for a log that continues only from that file.
+    /// Removes every file except `kept_file`, for a log that continues only from that file.
     ///
     /// # Errors
     /// [`SnapshotError::Disk`].
-    pub fn keep_only(&self, kept: &SnapshotFile) -> Result<(), SnapshotError> {
+    pub fn keep_only(&self, kept_file: &SnapshotFile) -> Result<(), SnapshotError> {
         for (_, path) in self.list()? {
-            if path != kept.path {
+            if path != kept_file.path {
                 self.place.remove(&path).map_err(SnapshotError::Disk)?;
             }
         }

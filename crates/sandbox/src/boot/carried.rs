@@ -57,16 +57,20 @@ pub(super) struct CarriedState {
 }
 
 impl CarriedState {
-    /// The state of the running system. `shown` is the output of [`units::SHOW_ACTIVE`].
-    pub fn observe(shown: &str, ended: Vec<String>, has_secrets: bool) -> CarriedState {
-        let mut state = CarriedState::parse(shown);
+    /// The state of the running system. `show_output` is the output of [`units::SHOW_ACTIVE`].
+    pub fn observe(
+        show_output: &str,
+        ended_processes: Vec<String>,
+        has_secrets: bool,
+    ) -> CarriedState {
+        let mut state = CarriedState::parse(show_output);
         let root = Path::new("/");
         state.enabled = units::enabled(root);
         state
             .shutdown_hooks
             .retain(|unit| !units::is_packaged(root, unit));
         state.listeners = listeners();
-        state.ended = ended;
+        state.ended = ended_processes;
         for unit in state.active.clone() {
             let Ok(text) = fs::read_to_string(root.join(units::TRANSIENT).join(&unit)) else {
                 continue;
@@ -85,9 +89,9 @@ impl CarriedState {
         state
     }
 
-    fn parse(shown: &str) -> CarriedState {
+    fn parse(show_output: &str) -> CarriedState {
         let mut state = CarriedState::default();
-        for unit in shown.split("\n\n") {
+        for unit in show_output.split("\n\n") {
             let value = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name));
             let Some(name) = value("Id=").filter(|name| units::is_carried(name)) else {
                 continue;
@@ -110,10 +114,10 @@ impl CarriedState {
 pub(super) fn listeners() -> BTreeSet<String> {
     let table =
         |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-    let mut found = parse_listeners(&(table("tcp") + &table("tcp6")), &table("unix"));
+    let mut listeners = parse_listeners(&(table("tcp") + &table("tcp6")), &table("unix"));
     // The kernel keeps a socket's first name. HAProxy binds a temporary one, and then renames it.
-    found.retain(|name| !name.starts_with('/') || Path::new(name).exists());
-    found
+    listeners.retain(|name| !name.starts_with('/') || Path::new(name).exists());
+    listeners
 }
 
 fn parse_listeners(tcp: &str, unix: &str) -> BTreeSet<String> {
@@ -149,7 +153,7 @@ pub(super) fn runtime_files() -> BTreeSet<PathBuf> {
 
 /// The relative paths of the entries that can be carried. Other file systems are left out.
 fn list(root: &Path) -> BTreeSet<PathBuf> {
-    let device = fs::metadata(root).map(|found| found.dev()).ok();
+    let device = fs::metadata(root).map(|metadata| metadata.dev()).ok();
     let (mut paths, mut folders) = (BTreeSet::new(), vec![PathBuf::new()]);
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(root.join(&folder))
@@ -158,13 +162,15 @@ fn list(root: &Path) -> BTreeSet<PathBuf> {
             .flatten()
         {
             let path = folder.join(entry.file_name());
-            let Some(found) = entry.metadata().ok().filter(|_| is_carried(&path)) else {
+            let Some(metadata) = entry.metadata().ok().filter(|_| is_carried(&path)) else {
                 continue;
             };
-            if found.is_dir() && Some(found.dev()) == device {
+            if metadata.is_dir() && Some(metadata.dev()) == device {
                 folders.push(path.clone());
                 paths.insert(path);
-            } else if found.is_symlink() || (found.is_file() && found.len() <= FILE_BYTES_MAX) {
+            } else if metadata.is_symlink()
+                || (metadata.is_file() && metadata.len() <= FILE_BYTES_MAX)
+            {
                 paths.insert(path);
             }
         }
@@ -174,21 +180,21 @@ fn list(root: &Path) -> BTreeSet<PathBuf> {
 
 /// Copies one entry with its owner and mode, unless the destination exists.
 fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(from)?;
+    let metadata = fs::symlink_metadata(from)?;
     if fs::symlink_metadata(to).is_ok() {
         return Ok(());
     }
     to.parent().map_or(Ok(()), fs::create_dir_all)?;
-    if found.is_symlink() {
+    if metadata.is_symlink() {
         symlink(fs::read_link(from)?, to)?;
-        return lchown(to, Some(found.uid()), Some(found.gid()));
+        return lchown(to, Some(metadata.uid()), Some(metadata.gid()));
     }
-    match found.is_dir() {
+    match metadata.is_dir() {
         true => fs::create_dir(to)?,
         false => drop(fs::copy(from, to)?),
     }
-    lchown(to, Some(found.uid()), Some(found.gid()))?;
-    fs::set_permissions(to, found.permissions())
+    lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
+    fs::set_permissions(to, metadata.permissions())
 }
 
 /// The directory of the image that holds what is carried.
@@ -236,12 +242,12 @@ impl CarriedStore {
         };
         let present = list(&self.run);
         let new = present.difference(of_boot).filter(|_| state.is_some());
-        let kept: Vec<&PathBuf> = new.filter(is_public).collect();
+        let public_paths: Vec<&PathBuf> = new.filter(is_public).collect();
         if self.folder.exists() {
             fs::remove_dir_all(&self.folder)?;
         }
         fs::create_dir_all(&self.folder)?;
-        for path in kept {
+        for path in public_paths {
             copy_entry(&self.run.join(path), &files.join(path))?;
         }
         fs::write(self.folder.join(STATE_FILE), serde_json::to_vec(&state)?)

@@ -288,22 +288,25 @@ impl<'a> Supervisor<'a> {
         Ok(true)
     }
 
-    /// Waits briefly for the next event, and returns whether `wanted` is readable.
-    pub fn handle_events(&mut self, wanted: Option<BorrowedFd<'_>>) -> Result<bool, SyscallError> {
+    /// Waits briefly for the next event, and returns whether `awaited_fd` is readable.
+    pub fn handle_events(
+        &mut self,
+        awaited_fd: Option<BorrowedFd<'_>>,
+    ) -> Result<bool, SyscallError> {
         let pause = self.meter.as_ref().map_or(999, MemoryMeter::pause_ms);
-        self.poll_events(wanted, pause)
+        self.poll_events(awaited_fd, pause)
     }
 
     fn poll_events(
         &mut self,
-        wanted: Option<BorrowedFd<'_>>,
+        awaited_fd: Option<BorrowedFd<'_>>,
         pause_ms: i64,
     ) -> Result<bool, SyscallError> {
         let mut fds = vec![
             PollFd::new(&self.signals, PollFlags::IN),
             PollFd::new(&self.console, PollFlags::IN),
         ];
-        fds.extend(wanted.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
+        fds.extend(awaited_fd.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
         let pause = Timespec {
             tv_sec: 0,
             tv_nsec: pause_ms * 1_000_000,
@@ -384,9 +387,9 @@ fn exec(command: &[&str], env: &[(&str, &str)]) -> SyscallError {
 }
 
 /// Closes the supervisor's descriptors in a child that never returns to their owners.
-pub(super) fn close_all_except(kept: BorrowedFd<'_>) {
-    let kept = kept.as_raw_fd().unsigned_abs();
-    for (first, last) in [(3, kept - 1), (kept + 1, u32::MAX)] {
+pub(super) fn close_all_except(kept_fd: BorrowedFd<'_>) {
+    let kept_fd = kept_fd.as_raw_fd().unsigned_abs();
+    for (first, last) in [(3, kept_fd - 1), (kept_fd + 1, u32::MAX)] {
         // SAFETY: the caller uses and drops none of these descriptors afterwards.
         unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     }

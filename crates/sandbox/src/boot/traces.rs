@@ -64,11 +64,11 @@ struct EntryStamp {
 
 impl EntryStamp {
     fn of(path: &Path) -> Option<EntryStamp> {
-        let found = fs::symlink_metadata(path).ok()?;
+        let metadata = fs::symlink_metadata(path).ok()?;
         Some(EntryStamp {
-            inode: found.ino(),
-            changed: (found.ctime(), found.ctime_nsec()),
-            size: found.size(),
+            inode: metadata.ino(),
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
+            size: metadata.size(),
         })
     }
 }
@@ -133,12 +133,13 @@ impl BootTraces {
             let path = file.target.strip_prefix("/").unwrap_or(&file.target);
             // A script may edit every file of a directory. It may also replace a stand-in by the
             // real program.
-            let is_ours = |found: &PathBuf| {
+            let is_ours = |upper_path: &PathBuf| {
                 let name = path.file_name().unwrap_or_default().to_string_lossy();
-                (name.contains(OWN_NAME) && !found.is_dir()) || has_content(found, &file.data)
+                (name.contains(OWN_NAME) && !upper_path.is_dir())
+                    || has_content(upper_path, &file.data)
             };
-            if let Some(found) = self.find(path).filter(is_ours) {
-                fs::remove_file(found)?;
+            if let Some(upper_path) = self.find(path).filter(is_ours) {
+                fs::remove_file(upper_path)?;
             }
         }
         for (path, _) in untouched.into_iter().rev() {
@@ -168,14 +169,14 @@ impl BootTraces {
 
     /// An entry whose path has no link in it. A link could lead out of the upper directory.
     fn find(&self, path: impl AsRef<Path>) -> Option<PathBuf> {
-        let mut found = self.upper.clone();
+        let mut upper_path = self.upper.clone();
         for name in path.as_ref() {
-            found.push(name);
-            if found.symlink_metadata().ok()?.is_symlink() {
+            upper_path.push(name);
+            if upper_path.symlink_metadata().ok()?.is_symlink() {
                 return None;
             }
         }
-        Some(found)
+        Some(upper_path)
     }
 }
 

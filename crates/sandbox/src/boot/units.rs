@@ -292,10 +292,10 @@ pub(super) fn configure(
     };
     let drop_in = |unit: &str, text: &str| write(format!("{RUNTIME}/{unit}.d/{DROP_IN}"), text);
 
-    let mut wanted = "dbus.service systemd-user-sessions.service".to_owned();
+    let mut wanted_units = "dbus.service systemd-user-sessions.service".to_owned();
     match kind {
         BootKind::Restart => {
-            wanted.push_str(" systemd-sysusers.service");
+            wanted_units.push_str(" systemd-sysusers.service");
             // It would leave empty directories in the image's `/tmp`.
             mask("run/tmpfiles.d/x11.conf".to_owned())?;
             if has_tmp_in_memory(root) {
@@ -306,7 +306,7 @@ pub(super) fn configure(
     }
     write(
         format!("{RUNTIME}/{BOOT_TARGET}"),
-        &format!("{TARGET}Wants={wanted}\n"),
+        &format!("{TARGET}Wants={wanted_units}\n"),
     )?;
 
     // A link to /dev/null in such a directory cancels the dependency, and leaves the unit usable.

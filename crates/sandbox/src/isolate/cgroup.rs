@@ -153,8 +153,8 @@ pub fn make(group: &Cgroup, idmap: IdMap, pid: i32) -> Result<(), SyscallError> 
 
 /// Creates a group and its farm's directory, which another instance may be removing just now.
 fn make_folder(folder: &Path) -> Result<(), SyscallError> {
-    let made = fs::create_dir_all(folder).or_else(|_| fs::create_dir_all(folder));
-    made.at("mkdir control group", folder)
+    let create_result = fs::create_dir_all(folder).or_else(|_| fs::create_dir_all(folder));
+    create_result.at("mkdir control group", folder)
 }
 
 /// Kills the group's processes and removes it with all its descendants.

@@ -72,8 +72,8 @@ pub fn enter() -> Result<EnterOutcome, SyscallError> {
         ForkSide::Parent { child } => child,
         ForkSide::Child => {
             drop(ours);
-            let told = wire::recv::<()>(&theirs);
-            let result = match told {
+            let signal_result = wire::recv::<()>(&theirs);
+            let result = match signal_result {
                 Ok(Some(_)) => write_maps(pid, &caller, &helpers),
                 _ => proc::exit(0),
             };
@@ -86,10 +86,10 @@ pub fn enter() -> Result<EnterOutcome, SyscallError> {
     unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWUSER | UnshareFlags::NEWNS) }
         .named("unshare user and mount namespaces")?;
     wire::send(&ours, &(), &[]).named("send to the id map helper")?;
-    let written =
+    let map_result =
         wire::recv::<Result<(), SyscallError>>(&ours).named("receive from the id map helper")?;
     proc::wait_for(child)?;
-    match written {
+    match map_result {
         Some((result, _)) => result?,
         None => {
             return Err(SyscallError::refused(
@@ -186,14 +186,14 @@ fn write_maps(pid: i32, caller: &CallerIds, helpers: &[PathBuf; 2]) -> Result<()
     let ranges = [(caller.uid, caller.subuid), (caller.gid, caller.subgid)];
     for (helper, (own, subordinate)) in helpers.iter().zip(ranges) {
         let args = [pid as u32, 0, own, 1, 1, subordinate, caller.count].map(|arg| arg.to_string());
-        let done = Command::new(helper)
+        let output = Command::new(helper)
             .args(args)
             .stdin(Stdio::null())
             .output()
             .at("run", helper)?;
-        if !done.status.success() {
-            let said = String::from_utf8_lossy(&done.stderr).trim().to_owned();
-            return Err(SyscallError::refused("write id map with", helper, said));
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            return Err(SyscallError::refused("write id map with", helper, stderr));
         }
     }
     Ok(())

@@ -461,15 +461,15 @@ impl NamespaceInit<'_> {
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             // Others are orphans of our children, which are not tracked.
-            let Some((name, known)) = self
+            let Some((name, entry)) = self
                 .known
                 .iter_mut()
-                .find(|(_, known)| known.pid == Some(pid))
+                .find(|(_, entry)| entry.pid == Some(pid))
             else {
                 continue;
             };
-            known.pid = None;
-            let again = std::mem::take(&mut known.start_again).then(|| known.spec.clone());
+            entry.pid = None;
+            let again = std::mem::take(&mut entry.start_again).then(|| entry.spec.clone());
             let event = FarmEvent::Ended {
                 name: name.clone(),
                 pid: pid.as_raw_nonzero().get(),

@@ -74,10 +74,11 @@ pub fn take_stdin() -> Result<OwnedFd, SyscallError> {
     // SAFETY: descriptor 0 is open (checked by the duplication failing otherwise) and owned by this
     // process.
     let stdin = unsafe { BorrowedFd::borrow_raw(0) };
-    let taken = rustix::io::fcntl_dupfd_cloexec(stdin, 10).named("fcntl F_DUPFD_CLOEXEC stdin")?;
+    let stdin_copy =
+        rustix::io::fcntl_dupfd_cloexec(stdin, 10).named("fcntl F_DUPFD_CLOEXEC stdin")?;
     let null = open_null(rustix::fs::OFlags::RDONLY)?;
     put_at(&null, 0)?;
-    Ok(taken)
+    Ok(stdin_copy)
 }
 
 /// Duplicates `fd` to descriptor `number` (0, 1 or 2), which stays open across exec.
@@ -137,8 +138,8 @@ pub fn next_signal(fd: impl AsFd) -> Option<i32> {
     let mut info = MaybeUninit::<libc::signalfd_siginfo>::uninit();
     let size = size_of::<libc::signalfd_siginfo>();
     // SAFETY: the kernel writes a whole signalfd_siginfo or nothing, never more than `size` bytes.
-    let got = unsafe { libc::read(fd.as_fd().as_raw_fd(), info.as_mut_ptr().cast(), size) };
-    if got == size as isize {
+    let bytes_read = unsafe { libc::read(fd.as_fd().as_raw_fd(), info.as_mut_ptr().cast(), size) };
+    if bytes_read == size as isize {
         // SAFETY: the read above filled the whole structure.
         Some(unsafe { info.assume_init() }.ssi_signo as i32)
     } else {

@@ -72,7 +72,7 @@ pub fn recv<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Vec
     let mut bytes = vec![0; MAX_MESSAGE];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_FDS))];
     let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let got = loop {
+    let received_message = loop {
         match rustix::net::recvmsg(
             &socket,
             &mut [IoSliceMut::new(&mut bytes)],
@@ -91,16 +91,17 @@ pub fn recv<T: DeserializeOwned>(socket: impl AsFd) -> io::Result<Option<(T, Vec
             fds.extend(received);
         }
     }
-    if got.bytes == 0 {
+    if received_message.bytes == 0 {
         return Ok(None);
     }
-    if got.flags.contains(ReturnFlags::TRUNC) {
+    if received_message.flags.contains(ReturnFlags::TRUNC) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "message larger than 64 KiB",
         ));
     }
-    let message = serde_json::from_slice(&bytes[..got.bytes]).map_err(io::Error::other)?;
+    let message =
+        serde_json::from_slice(&bytes[..received_message.bytes]).map_err(io::Error::other)?;
     Ok(Some((message, fds)))
 }
 

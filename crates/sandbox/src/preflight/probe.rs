@@ -49,10 +49,10 @@ pub fn entry() -> ! {
         Ok(request) => {
             let answer = serde_json::to_string(&findings(&request)).unwrap_or_default();
             let mut stdout = std::io::stdout();
-            let told = stdout
+            let write_result = stdout
                 .write_all(answer.as_bytes())
                 .and_then(|()| stdout.flush());
-            i32::from(told.is_err())
+            i32::from(write_result.is_err())
         }
         Err(_unreadable) => 2,
     };
@@ -251,12 +251,12 @@ fn check_free_space(request: &PreflightRequest) -> Result<(), SyscallError> {
 fn folders(folder: &Path, idmap: IdMap) -> Result<(), SyscallError> {
     let root = Some(idmap.host_id(0));
     for name in ["lower", "upper", "work", "lower/proc"] {
-        let made = folder.join(name);
+        let directory = folder.join(name);
         fs::DirBuilder::new()
             .mode(0o755)
-            .create(&made)
-            .at("mkdir", &made)?;
-        chown(&made, root, root).at("chown", &made)?;
+            .create(&directory)
+            .at("mkdir", &directory)?;
+        chown(&directory, root, root).at("chown", &directory)?;
     }
     let file = folder.join("lower/file");
     fs::write(&file, "").at("create", &file)?;
@@ -276,11 +276,11 @@ fn stage(folder: &Path) -> Result<(), SyscallError> {
     )
     .at("mount tmpfs", STAGE)?;
     for name in ["up", "root"] {
-        let made = Path::new(STAGE).join(name);
+        let directory = Path::new(STAGE).join(name);
         fs::DirBuilder::new()
             .mode(0o755)
-            .create(&made)
-            .at("mkdir", &made)?;
+            .create(&directory)
+            .at("mkdir", &directory)?;
     }
     attach(&tree, &Path::new(STAGE).join("up"))
 }

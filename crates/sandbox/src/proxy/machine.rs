@@ -115,14 +115,14 @@ impl EgressProxy {
 
 impl ProxyState {
     async fn forward_by_name(self: Arc<Self>, names: Arc<ResolvedNames>, mut machine: TcpStream) {
-        let Ok(asked) = machine.local_addr() else {
+        let Ok(target_address) = machine.local_addr() else {
             return;
         };
         let destination = ProxyDestination {
             host: names
-                .name_of(asked.ip())
-                .unwrap_or_else(|| asked.ip().to_string()),
-            port: asked.port(),
+                .name_of(target_address.ip())
+                .unwrap_or_else(|| target_address.ip().to_string()),
+            port: target_address.port(),
         };
         let upstream = self
             .upstream
@@ -170,7 +170,7 @@ fn dns_response(question: &[u8], address: impl Fn(&str) -> Option<Ipv4Addr>) -> 
     }
     let (kind, _) = rest.split_at_checked(4)?;
     let end = question.len() - rest.len() + 4;
-    let found = match kind[..2] == TYPE_A && !labels.is_empty() {
+    let ip_address = match kind[..2] == TYPE_A && !labels.is_empty() {
         true => Some(address(&labels.join("."))?),
         false => None,
     };
@@ -178,14 +178,14 @@ fn dns_response(question: &[u8], address: impl Fn(&str) -> Option<Ipv4Addr>) -> 
     // Flags: response, recursion available.
     answer[2] = 0x80 | question[2] & 0x79;
     answer[3] = 0x80;
-    answer[6..HEADER].copy_from_slice(&[0, u8::from(found.is_some()), 0, 0, 0, 0]);
-    if let Some(found) = found {
+    answer[6..HEADER].copy_from_slice(&[0, u8::from(ip_address.is_some()), 0, 0, 0, 0]);
+    if let Some(ip_address) = ip_address {
         // The name is a pointer to the name in the question.
         answer.extend([0xc0, HEADER as u8]);
         answer.extend(&kind[..4]);
         answer.extend(ANSWER_TTL.to_be_bytes());
         answer.extend([0, 4]);
-        answer.extend(found.octets());
+        answer.extend(ip_address.octets());
     }
     Some(answer)
 }

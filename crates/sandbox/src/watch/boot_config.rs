@@ -84,12 +84,12 @@ impl BootConfiguration {
 
 /// Compares two settings. A component of the first may end in `*`.
 fn is_match(pattern: &Path, path: &Path) -> bool {
-    let is_equal = |(wanted, part): (&std::ffi::OsStr, &std::ffi::OsStr)| match wanted
+    let is_equal = |(pattern_part, part): (&std::ffi::OsStr, &std::ffi::OsStr)| match pattern_part
         .as_encoded_bytes()
         .strip_suffix(b"*")
     {
         Some(prefix) => part.as_encoded_bytes().starts_with(prefix),
-        None => wanted == part,
+        None => pattern_part == part,
     };
     pattern.iter().count() == path.iter().count() && pattern.iter().zip(path).all(is_equal)
 }

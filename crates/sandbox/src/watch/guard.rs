@@ -150,11 +150,14 @@ impl OperationWatch {
             let subjects = refused.iter().map(|path| Some(path.display().to_string()));
             return self.record_failure(process, KernelFacility::Sysctl, subjects.collect());
         }
-        let named = programs::facility_of_failed(&process.name, &words);
-        let named = named.filter(|named| process.is_root || *named == KernelFacility::Containers);
+        let named_facility = programs::facility_of_failed(&process.name, &words);
+        let named_facility = named_facility.filter(|named_facility| {
+            process.is_root || *named_facility == KernelFacility::Containers
+        });
         // After an exec, the failure is another program's.
         let attempted = attempt.filter(|(_, name)| *name == process.name);
-        let Some(facility) = named.or_else(|| attempted.map(|(facility, _)| facility)) else {
+        let Some(facility) = named_facility.or_else(|| attempted.map(|(facility, _)| facility))
+        else {
             return false;
         };
         let subject = match facility {
@@ -201,9 +204,9 @@ impl OperationWatch {
         }
         self.operations.sort_by_key(|operation| operation.outcome);
         // One command can make hundreds of settings.
-        let mut seen = BTreeSet::new();
+        let mut seen_operations = BTreeSet::new();
         self.operations
-            .retain(|one| seen.insert((one.facility, one.command.clone())));
+            .retain(|one| seen_operations.insert((one.facility, one.command.clone())));
         self.operations.truncate(REPORTED_MAX);
         let notes = self.guard.stand_in_notes.as_deref().and_then(read_notes);
         for line in notes.iter().flat_map(|notes| notes.lines()) {
@@ -385,7 +388,7 @@ impl OperationWatch {
         if self.operations.len() >= RECORDS_MAX {
             // Without a subject it cannot be excused, so no operation is lost unnoticed.
             operation.subject = None;
-            let is_known = |known: &KernelOperation| known.facility == facility;
+            let is_known = |known_operation: &KernelOperation| known_operation.facility == facility;
             if self.operations[RECORDS_MAX..].iter().any(is_known) {
                 return;
             }

@@ -43,26 +43,26 @@ pub(super) fn write_statfs(thread: u32, path: u64, address: u64, disk: RootSize)
     if OTHER_FILE_SYSTEMS.iter().any(|own| path.starts_with(own)) {
         return None;
     }
-    let mut found = statfs(&process::seen_by(thread, &path))?;
+    let mut stats = statfs(&process::seen_by(thread, &path))?;
     let root = statfs(Path::new("/"))?;
-    if (found.f_type, found.f_blocks) != (root.f_type, root.f_blocks) {
+    if (stats.f_type, stats.f_blocks) != (root.f_type, root.f_blocks) {
         return None;
     }
-    let block = u64::try_from(found.f_frsize).ok()?.max(1);
+    let block = u64::try_from(stats.f_frsize).ok()?.max(1);
     let free = disk.total_bytes.saturating_sub(disk.used_bytes) / block;
-    found.f_blocks = disk.total_bytes / block;
-    found.f_bfree = free;
-    found.f_bavail = free.min(found.f_bavail);
-    process::write_memory(thread, address, &found)
+    stats.f_blocks = disk.total_bytes / block;
+    stats.f_bfree = free;
+    stats.f_bavail = free.min(stats.f_bavail);
+    process::write_memory(thread, address, &stats)
 }
 
 fn statfs(path: &Path) -> Option<libc::statfs> {
     let path = CString::new(path.as_os_str().to_owned().into_vec()).ok()?;
     // SAFETY: the structure contains only integers.
-    let mut found = unsafe { mem::zeroed::<libc::statfs>() };
+    let mut stats = unsafe { mem::zeroed::<libc::statfs>() };
     // SAFETY: the path is a C string, and the structure is the one that the call fills.
-    let status = unsafe { libc::statfs(path.as_ptr(), &raw mut found) };
-    (status == 0).then_some(found)
+    let status = unsafe { libc::statfs(path.as_ptr(), &raw mut stats) };
+    (status == 0).then_some(stats)
 }
 
 /// Ends the output of a program that copies zeros until the disk is full, because that disk is the

@@ -207,8 +207,8 @@ pub(super) fn write_memory<T: Copy>(thread: u32, address: u64, value: &T) -> Opt
     };
     let (thread, remote) = remote_range(thread, address, size_of::<T>())?;
     // SAFETY: the local range is the value, which is only read. The kernel checks the remote range.
-    let written = unsafe { libc::process_vm_writev(thread, &local, 1, &remote, 1, 0) };
-    (usize::try_from(written) == Ok(size_of::<T>())).then_some(())
+    let bytes_written = unsafe { libc::process_vm_writev(thread, &local, 1, &remote, 1, 0) };
+    (usize::try_from(bytes_written) == Ok(size_of::<T>())).then_some(())
 }
 
 fn remote_range(thread: u32, address: u64, len: usize) -> Option<(libc::pid_t, libc::iovec)> {

@@ -136,9 +136,9 @@ fn operands(words: &[String]) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.starts_with('-'))
 }
 
-fn has_word(words: &[String], wanted: &[&str]) -> bool {
+fn has_word(words: &[String], candidates: &[&str]) -> bool {
     let mut arguments = words.iter().skip(1);
-    arguments.any(|word| wanted.contains(&word.as_str()))
+    arguments.any(|word| candidates.contains(&word.as_str()))
 }
 
 /// Whether the arguments hold one of these one-letter options, also within a group.

@@ -49,8 +49,8 @@ pub(super) fn is_own(process: &WatchedProcess, path: &Path) -> bool {
 
 /// Whether a private file is already mounted over a setting.
 pub(super) fn is_covered(thread: u32, path: &Path) -> bool {
-    let found = rustix::fs::statfs(process::seen_by(thread, path));
-    found.is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC)
+    let stats = rustix::fs::statfs(process::seen_by(thread, path));
+    stats.is_ok_and(|stats| stats.f_type == libc::TMPFS_MAGIC)
 }
 
 /// Covers the settings that are read-only only here. `sysctl` would skip them without a call that
@@ -59,8 +59,8 @@ pub(super) fn cover_shared() {
     let folders = SHARED.iter().map(|name| Path::new(SYSCTL).join(name));
     let entries = folders.filter_map(|folder| fs::read_dir(folder).ok());
     for entry in entries.flatten().flatten() {
-        let found = entry.metadata();
-        if found.is_ok_and(|found| found.is_file() && found.permissions().readonly()) {
+        let metadata = entry.metadata();
+        if metadata.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().readonly()) {
             // Without its cover, the setting only stays read-only.
             let _ = cover(std::process::id(), &entry.path());
         }
@@ -129,8 +129,8 @@ pub(super) fn refused(process: &WatchedProcess, words: &[String]) -> Vec<PathBuf
             .filter_map(|file| read(file.into()))
             .collect(),
     };
-    let wanted = texts.iter().flat_map(|text| assignments(text));
-    let differing = wanted.filter(|(path, value)| {
+    let settings = texts.iter().flat_map(|text| assignments(text));
+    let differing = settings.filter(|(path, value)| {
         let now = read(path.clone());
         now.is_none_or(|now| !now.split_whitespace().eq(value.split_whitespace()))
     });

@@ -98,12 +98,12 @@ pub(in crate::bake) fn health_check(config: &ContainerConfig) -> Option<ImageHea
         _ => return None,
     };
     // In an image's configuration, zero also means the default.
-    let given = |span: Option<TimeSpan>| span.map(millis).filter(|ms| *ms > 0);
+    let positive_millis = |span: Option<TimeSpan>| span.map(millis).filter(|ms| *ms > 0);
     let retries = check.retries.filter(|count| *count > 0);
     Some(ImageHealthCheck {
         argv,
-        interval_ms: given(check.interval).unwrap_or(CHECK_INTERVAL_MS),
-        timeout_ms: given(check.timeout).unwrap_or(CHECK_TIMEOUT_MS),
+        interval_ms: positive_millis(check.interval).unwrap_or(CHECK_INTERVAL_MS),
+        timeout_ms: positive_millis(check.timeout).unwrap_or(CHECK_TIMEOUT_MS),
         retries: retries.unwrap_or(CHECK_RETRIES),
     })
 }

@@ -65,13 +65,13 @@ impl LayerCache {
         directory: &str,
     ) -> Result<Relocation, CacheError> {
         let name = (source, directory.to_owned());
-        let known = self.relocations.lock().get(&name).cloned();
-        if let Some(known) = known
+        let cached_relocation = self.relocations.lock().get(&name).cloned();
+        if let Some(cached_relocation) = cached_relocation
             && self
                 .store
-                .has_in_farm(&[known.manifest, known.record.index])
+                .has_in_farm(&[cached_relocation.manifest, cached_relocation.record.index])
         {
-            return Ok(known);
+            return Ok(cached_relocation);
         }
         // Two layers of a stage may have equal content, and an overlay rejects a repeated layer.
         let key = Digest::of(format!("oast layer {source} moved to {directory}").as_bytes());

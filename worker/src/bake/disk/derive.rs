@@ -80,7 +80,7 @@ impl DiskCache {
             Some(origin) => origin,
             None => self.build_first(chain, keys, purpose, say)?,
         };
-        let (all, mut known) = (keys.len(), KnownContent::NOTHING);
+        let (all, mut known_content) = (keys.len(), KnownContent::NOTHING);
         while origin.path != self.path(keys[all - 1]) {
             if oast_daemon::task::stop().is_cancelled() {
                 return Err(MakeError::Stopped);
@@ -88,9 +88,9 @@ impl DiskCache {
             let separate = separate_prefix(chain).filter(|layers| *layers > origin.layers);
             let layers = separate.unwrap_or(all);
             say(format!("patching the disk up to layer {layers} of {all}"));
-            (origin, known) = self.patch(chain, &keys[..layers], origin)?;
+            (origin, known_content) = self.patch(chain, &keys[..layers], origin)?;
         }
-        Ok((origin.pin, known))
+        Ok((origin.pin, known_content))
     }
 
     /// Builds the first disk of a chain: its layers up to the last one that cannot be undone, or
@@ -151,7 +151,7 @@ impl DiskCache {
         let layers = &chain.layers[..count];
         let before = read_values(&origin.path);
         let split = DiskHistory::of(&origin.path).split(&origin.path, keys[origin.layers - 1]);
-        let (kept, undone) = split
+        let (kept_bytes, undone) = split
             .inspect_err(|_| self.lru.discard(&origin.path))
             .map_err(at("read the history of", &origin.path))?;
 
@@ -190,21 +190,24 @@ impl DiskCache {
         let is_connected = has_history.get() && origin.layers + changes.undo.len() == count;
         let below = &keys[count - 1 - changes.undo.len()..];
         let records = below.iter().zip(&changes.undo);
-        let kept = if is_connected { kept } else { 0 };
+        let kept_bytes = if is_connected { kept_bytes } else { 0 };
         history
-            .verify(|file| extend_history(file, kept, records))
+            .verify(|file| extend_history(file, kept_bytes, records))
             .and_then(|mut whole| whole.place())
             .map_err(at("write the history of", &path))?;
 
-        let mut written = changes.written;
-        if let Some(written) = &mut written {
-            written.extend(undone.iter().flat_map(LayerUndo::ranges));
+        let mut written_ranges = changes.written;
+        if let Some(written_ranges) = &mut written_ranges {
+            written_ranges.extend(undone.iter().flat_map(LayerUndo::ranges));
         }
         let pin = self.lru.put(CacheEntryKind::Disk, &path);
         let layers = count;
         Ok((
             DiskOrigin { path, layers, pin },
-            KnownContent { before, written },
+            KnownContent {
+                before,
+                written: written_ranges,
+            },
         ))
     }
 }

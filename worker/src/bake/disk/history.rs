@@ -72,14 +72,14 @@ impl DiskHistory {
     }
 }
 
-/// Cuts the history in `file` to `kept` bytes, and adds records with the keys that they lead to.
+/// Cuts the history in `file` to `kept_bytes` bytes, and adds records with the keys that they lead to.
 pub(super) fn extend_history<'a>(
     file: &Utf8Path,
-    kept: u64,
+    kept_bytes: u64,
     records: impl Iterator<Item = (&'a Digest, &'a LayerUndo)>,
 ) -> io::Result<()> {
     let mut file = File::options().append(true).create(true).open(file)?;
-    file.set_len(kept)?;
+    file.set_len(kept_bytes)?;
     for (key, undo) in records {
         let record = undo.encode();
         let length = (record.len() as u64).to_le_bytes();

@@ -152,8 +152,8 @@ impl SandboxBackend<'_> {
         let turn = self.engine.locks.take(self.lowest()).await;
         let making = move || disks.make(&chain, &|text| log.engine(last, text));
         let making = self.engine.tasks.blocking("make-disk", making);
-        let made = holding(turn, making).await?;
-        let made = made.map_err(|err| {
+        let built_disk = holding(turn, making).await?;
+        let built_disk = built_disk.map_err(|err| {
             let text = oast_daemon::telemetry::chain(&err).to_string();
             if err.is_user_error() {
                 AttemptError::failed(text)
@@ -166,12 +166,12 @@ impl SandboxBackend<'_> {
             last,
             format!(
                 "disk {} of {} bytes in {:.2} s",
-                made.disk.short(),
-                made.size,
+                built_disk.disk.short(),
+                built_disk.size,
                 took.as_secs_f64()
             ),
         );
-        Ok(made)
+        Ok(built_disk)
     }
 
     /// Number of layers in the disk that is built from scratch. If other bakes share all but the

@@ -23,13 +23,13 @@ impl SandboxBackend<'_> {
         let answers = match &installation.answers {
             None => None,
             Some(folder) => {
-                let found = self.bake.tree.digest_under(normal_path(folder));
-                let found = found.ok_or_else(|| {
+                let content_digest = self.bake.tree.digest_under(normal_path(folder));
+                let content_digest = content_digest.ok_or_else(|| {
                     AttemptError::failed(format!(
                         "bake.from.installer names {folder}, which the commit does not have"
                     ))
                 })?;
-                Some(found.to_string())
+                Some(content_digest.to_string())
             }
         };
         let parts = json!([

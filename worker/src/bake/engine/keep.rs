@@ -107,10 +107,10 @@ impl SandboxBackend<'_> {
             return true;
         };
         let bake = &self.request.bake;
-        let asked = || StepEnvironment::at(bake, at).env.contains_key(REPRODUCIBLE);
+        let is_requested = || StepEnvironment::at(bake, at).env.contains_key(REPRODUCIBLE);
         match &bake.steps[at].action {
-            StepAction::Run(run) => run.env.contains_key(REPRODUCIBLE) || asked(),
-            StepAction::Ansible(_) => asked(),
+            StepAction::Run(run) => run.env.contains_key(REPRODUCIBLE) || is_requested(),
+            StepAction::Ansible(_) => is_requested(),
             _ => true,
         }
     }

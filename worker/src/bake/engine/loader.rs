@@ -53,14 +53,17 @@ impl SandboxBackend<'_> {
             .await
             .map_err(|err| self.base_error(&err))?;
         let find = |places: &[&str]| -> Result<Utf8PathBuf, AttemptError> {
-            let found = places.iter().map(|place| folder.join(place));
-            found.into_iter().find(|path| path.exists()).ok_or_else(|| {
-                AttemptError::errored(format!(
-                    "the packages {} contain none of {}",
-                    packages.join(", "),
-                    places.join(", ")
-                ))
-            })
+            let candidates = places.iter().map(|place| folder.join(place));
+            candidates
+                .into_iter()
+                .find(|path| path.exists())
+                .ok_or_else(|| {
+                    AttemptError::errored(format!(
+                        "the packages {} contain none of {}",
+                        packages.join(", "),
+                        places.join(", ")
+                    ))
+                })
         };
         Ok(BootTools {
             loader: match chain {

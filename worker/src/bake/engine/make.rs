@@ -55,9 +55,9 @@ impl SandboxBackend<'_> {
             let digest = oast_artifacts::Digest::of(daemon.bytes);
             inputs.insert("guestDaemon".to_owned(), digest.to_string());
         }
-        if let Some(named) = self.bake.copied_image(at)? {
-            let disk = named.image.disk_digest;
-            inputs.insert(named.version.to_string(), format!("blake3:{disk}"));
+        if let Some(named_image) = self.bake.copied_image(at)? {
+            let disk = named_image.image.disk_digest;
+            inputs.insert(named_image.version.to_string(), format!("blake3:{disk}"));
         }
         Ok(inputs)
     }
@@ -77,29 +77,29 @@ impl SandboxBackend<'_> {
         let has_labels = view::needs_relabel(&below).map_err(|err| AttemptError::error(&err))?;
         let upper = match &self.request.bake.steps[at].action {
             StepAction::Run(run) => {
-                let mut found = StepMounts {
+                let mut step_mounts = StepMounts {
                     kernel: Some(self.kernel_rules()),
                     ..StepMounts::default()
                 };
                 if let Some(script) = &run.script {
                     let script = self.file(&label, script, SCRIPT_BYTES_MAX).await?;
-                    found.script = Some(unix_text(script));
+                    step_mounts.script = Some(unix_text(script));
                 }
-                found.binds = self.bind_mounts(at, run).await?;
+                step_mounts.binds = self.bind_mounts(at, run).await?;
                 let host = host.map(|name| (DEFAULT_HOSTNAME.to_owned(), name.to_owned()));
-                found.env.extend(host);
+                step_mounts.env.extend(host);
                 let state = StepEnvironment::at(&self.request.bake, at);
-                self.run_commands(&label, run, &state, &found, &below, &folder)
+                self.run_commands(&label, run, &state, &step_mounts, &below, &folder)
                     .await
             }
             StepAction::Copy(copy) => self.copy(at, copy, below, folder).await,
             StepAction::Systemd(units) => {
-                let (run, found) = self.units(&label, units).await?;
+                let (run, step_mounts) = self.units(&label, units).await?;
                 self.run_commands(
                     &label,
                     &run,
                     &StepEnvironment::fresh(),
-                    &found,
+                    &step_mounts,
                     &below,
                     &folder,
                 )
@@ -121,8 +121,8 @@ impl SandboxBackend<'_> {
             StepAction::App(spec) => {
                 let (layer, files) = (self.bake.app_layer(spec)?, self.path("app"));
                 let writing = move || app::command(layer, &files);
-                let written = self.engine.tasks.blocking("write-app", writing).await?;
-                let (run, mounts) = written.map_err(|err| step_error(&label, &err, false))?;
+                let write_result = self.engine.tasks.blocking("write-app", writing).await?;
+                let (run, mounts) = write_result.map_err(|err| step_error(&label, &err, false))?;
                 let state = StepEnvironment::fresh();
                 self.run_commands(&label, &run, &state, &mounts, &below, &folder)
                     .await
@@ -192,7 +192,7 @@ impl SandboxBackend<'_> {
         label: &StepLabel,
         run: &RunStep,
         state: &StepEnvironment,
-        found: &StepMounts,
+        mounts: &StepMounts,
         below: &[UnpackedLayer],
         folder: &Utf8Path,
     ) -> Result<Utf8PathBuf, AttemptError> {
@@ -204,7 +204,7 @@ impl SandboxBackend<'_> {
             owner: &owner,
             below,
             inherited: self.parents.len(),
-            found,
+            found: mounts,
             folder,
         };
         let cooked = self.engine.step_context.run(self.attempt, order).await;
@@ -228,8 +228,8 @@ impl SandboxBackend<'_> {
     ) -> Result<Vec<u8>, AttemptError> {
         let store = self.engine.store.clone();
         let tree = self.bake.tree.clone();
-        let wanted = normal_path(path).to_owned();
-        let reading = move || store.read_file(&tree, &wanted, bytes_max);
+        let normalized_path = normal_path(path).to_owned();
+        let reading = move || store.read_file(&tree, &normalized_path, bytes_max);
         let read = self.engine.tasks.blocking("read-file", reading).await?;
         read.map_err(|err| AttemptError::failed(format!("{label} reads {path}: {}", chain(&err))))
     }
@@ -293,8 +293,8 @@ impl SandboxBackend<'_> {
                 copy::CopyOrigin::Fetched(self.download(label, &copy.from, sha256).await?)
             }
             CopySource::Image { image, channel } => {
-                let named = self.bake.named_image(image, channel, &label.to_string())?;
-                copy::CopyOrigin::Image(self.layers_of(named).await?)
+                let named_image = self.bake.named_image(image, channel, &label.to_string())?;
+                copy::CopyOrigin::Image(self.layers_of(named_image).await?)
             }
             CopySource::Stage { stage } => {
                 copy::CopyOrigin::Image(self.layers_of_stage(stage).await?)
@@ -316,7 +316,7 @@ impl SandboxBackend<'_> {
         let tree = self.bake.tree.clone();
         let store = self.engine.store.clone();
         let host_base = self.engine.step_context.launcher.idmap().host_base();
-        let made = upper.clone();
+        let upper_path = upper.clone();
         let copying = move || {
             copy::make(copy::CopyRequest {
                 copy: &copy,
@@ -330,7 +330,7 @@ impl SandboxBackend<'_> {
         };
         let copied = self.engine.tasks.blocking("copy-step", copying).await?;
         copied.map_err(|err| step_error(label, &err, err.is_user_error()))?;
-        Ok(made)
+        Ok(upper_path)
     }
 
     /// Downloads a remote file.
@@ -341,14 +341,15 @@ impl SandboxBackend<'_> {
         digits: &str,
     ) -> Result<Utf8PathBuf, AttemptError> {
         let engine = self.engine;
-        let got = download::get(
+        let transfer = download::get(
             &engine.step_context.proxy,
             &engine.tasks,
             &engine.download_folder,
             engine.config.package_cache.bytes(),
             download::DownloadRequest { url, digits },
         );
-        got.await
+        transfer
+            .await
             .map_err(|err| step_error(label, &err, err.is_user_error()))
     }
 }

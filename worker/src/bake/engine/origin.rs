@@ -91,14 +91,14 @@ impl DiskEngine {
                 false => AttemptError::errored(text),
             }
         })?;
-        let found = Checksum::in_list(&text, url).ok_or_else(|| {
+        let listed_checksum = Checksum::in_list(&text, url).ok_or_else(|| {
             AttemptError::failed(format!("bake.from: {list} has no entry for {url}"))
         })?;
         attempt.log.engine(
             number,
-            format!("{url} has the checksum {found} according to {list}"),
+            format!("{url} has the checksum {listed_checksum} according to {list}"),
         );
-        *checksum = found;
+        *checksum = listed_checksum;
         Ok(())
     }
 }
@@ -320,7 +320,7 @@ impl SandboxBackend<'_> {
                 TOPS.join(", ")
             )));
         }
-        let Some((raw, kept)) = imported.disk else {
+        let Some((raw, imported_layout)) = imported.disk else {
             return Ok(None);
         };
         let store = self.engine.store.clone();
@@ -334,12 +334,12 @@ impl SandboxBackend<'_> {
         let stored = stored.map_err(|err| AttemptError::error(&err))?;
         self.bake.log_base(format!(
             "keeping the disk of {} bytes; its root file system has {} bytes at offset {}",
-            stored.len, kept.root_len, kept.root_start
+            stored.len, imported_layout.root_len, imported_layout.root_start
         ));
         Ok(Some(BaseDisk {
             blob: stored.blob,
             size: stored.len,
-            kept,
+            kept: imported_layout,
         }))
     }
 
@@ -354,8 +354,8 @@ impl SandboxBackend<'_> {
         let (of, to) = (path.to_owned(), target.clone());
         let writing = move || store.checkout(&tree, &of, &to);
         let tasks = &self.engine.tasks;
-        let written = tasks.blocking("check-out-base", writing).await?;
-        written.map_err(|err| AttemptError::error(&err))?;
+        let write_result = tasks.blocking("check-out-base", writing).await?;
+        write_result.map_err(|err| AttemptError::error(&err))?;
         Ok(target)
     }
 
@@ -370,24 +370,24 @@ impl SandboxBackend<'_> {
             .named_image(&build.image, &build.channel, "bake.from.packer")?;
         let layers = self.layers_of(tools).await?;
         let folder = self.check_out(template_folder(build), "packer").await?;
-        let (given, owner) = (
+        let (work_dir, owner) = (
             folder.clone(),
             self.engine.step_context.launcher.idmap().host_id(0),
         );
-        let giving = move || packer::chown_tree(&given, owner);
+        let giving = move || packer::chown_tree(&work_dir, owner);
         let before = self.engine.tasks.blocking("give-folder", giving).await?;
         let before = before.map_err(|err| {
             AttemptError::errored(format!(
                 "change the owner of the template's directory: {err}"
             ))
         })?;
-        let (run, found) = packer::command(build, &folder);
+        let (run, mounts) = packer::command(build, &folder);
         let state = StepEnvironment {
             workdir: packer::FOLDER.to_owned(),
             ..StepEnvironment::fresh()
         };
         let scratch = self.path("packer-root");
-        let cooked = self.run_commands(label, &run, &state, &found, &layers, &scratch);
+        let cooked = self.run_commands(label, &run, &state, &mounts, &layers, &scratch);
         cooked.await?;
         packer::disk(build, &folder, &before)
             .map_err(|why| AttemptError::failed(format!("{label}: Packer succeeded, but {why}")))
@@ -407,15 +407,15 @@ impl SandboxBackend<'_> {
         if let Some(top) = finished {
             return self.chain_below(top).await;
         }
-        let named = self
+        let named_image = self
             .bake
             .named_image(image, channel, &self.bake.base_path())?;
         self.bake.log_base(format!(
             "base {image}@{channel} is version {}",
-            named.version.number
+            named_image.version.number
         ));
         let title = format!("base {image}@{channel}");
-        let layers = named.image.layers.iter();
+        let layers = named_image.image.layers.iter();
         layers
             .map(|address| self.load_layer(*address, &title))
             .collect()
@@ -448,8 +448,8 @@ impl SandboxBackend<'_> {
                 None => {
                     let token = self.attempt.lease.token;
                     let first = self.request.bake.own_chain().first;
-                    let found = self.bake.context.finder.find(first, &[key], token).await;
-                    found.get(&key).cloned()
+                    let cached_layers = self.bake.context.finder.find(first, &[key], token).await;
+                    cached_layers.get(&key).cloned()
                 }
             };
             let below = below.filter(|_| chain.len() < CHAIN_MAX).ok_or_else(|| {
@@ -468,10 +468,10 @@ impl SandboxBackend<'_> {
     /// The layers of another image, unpacked.
     pub(super) async fn layers_of(
         &self,
-        named: &NamedImage,
+        named_image: &NamedImage,
     ) -> Result<Vec<UnpackedLayer>, AttemptError> {
         let mut layers = Vec::new();
-        for address in named.image.all_layers() {
+        for address in named_image.image.all_layers() {
             layers.push(self.engine.layers.get(*address).await?);
         }
         Ok(layers)

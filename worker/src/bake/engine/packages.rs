@@ -53,24 +53,26 @@ impl SandboxBackend<'_> {
     pub(super) async fn install(
         &self,
         label: &StepLabel,
-        wanted: &PackagesStep,
+        packages_step: &PackagesStep,
         below: &[UnpackedLayer],
         folder: &Utf8Path,
         context: &BaseContext,
     ) -> Result<Utf8PathBuf, AttemptError> {
         let request = self.distribution(below)?.map_err(|name| {
-            let known: Vec<&str> = DistributionRelease::names().collect();
+            let release_names: Vec<&str> = DistributionRelease::names().collect();
             AttemptError::failed(format!(
                 "{label}: the image is {name}, but `packages` supports only {}; use `run` with its own package manager",
-                known.join(", ")
+                release_names.join(", ")
             ))
         })?;
         let failed = |err| named(label, self.base_error(&err));
         let lists = self.path(&format!("apt-{}", label.number));
         let installed = view::installed(below).map_err(|err| AttemptError::error(&err))?;
-        let names: Vec<String> = packages::bare_names(wanted).chain(installed).collect();
-        let found = packages::apt_mounts(&lists);
-        let question = packages::print_uris(wanted);
+        let names: Vec<String> = packages::bare_names(packages_step)
+            .chain(installed)
+            .collect();
+        let mounts = packages::apt_mounts(&lists);
+        let question = packages::print_uris(packages_step);
         let mut context = context.clone();
         loop {
             let index = apt::lists(&request, &context, &lists, names.clone())
@@ -84,21 +86,21 @@ impl SandboxBackend<'_> {
                 owner: "",
                 below,
                 inherited: 0,
-                found: &found,
+                found: &mounts,
                 folder: &asking,
             };
-            let asked = match self
+            let uri_listing = match self
                 .engine
                 .step_context
                 .capture_stdout(order, ASKED_BYTES_MAX)
                 .await
             {
-                Ok(asked) => asked,
+                Ok(uri_listing) => uri_listing,
                 Err(halt) => return Err(with_similar(halt, &request, &context).await),
             };
             // Its upper directory is not needed.
             let _ = std::fs::remove_dir_all(&asking);
-            let files = apt::parse_print_uris(&String::from_utf8_lossy(&asked))
+            let files = apt::parse_print_uris(&String::from_utf8_lossy(&uri_listing))
                 .map_err(|err| AttemptError::errored(format!("{label}: {err}")))?;
             let bytes: u64 = files.iter().map(|file| file.size).sum();
             self.attempt.log.engine(
@@ -120,23 +122,25 @@ impl SandboxBackend<'_> {
                 fetched => break fetched.map_err(failed)?,
             }
         }
-        let install = packages::install(wanted);
-        let made = self
+        let install = packages::install(packages_step);
+        let upper_dir = self
             .run_commands(
                 label,
                 &install,
                 &StepEnvironment::fresh(),
-                &found,
+                &mounts,
                 below,
                 folder,
             )
             .await;
         let _ = std::fs::remove_dir_all(&lists);
-        let made = made?;
-        let changes = RootTree::open(&made, context.host_base);
+        let upper_dir = upper_dir?;
+        let changes = RootTree::open(&upper_dir, context.host_base);
         let clean = changes.and_then(|changes| noise::remove(&changes));
-        clean.map_err(|err| AttemptError::errored(format!("{label}: clean up {made}: {err}")))?;
-        Ok(made)
+        clean.map_err(|err| {
+            AttemptError::errored(format!("{label}: clean up {upper_dir}: {err}"))
+        })?;
+        Ok(upper_dir)
     }
 
     pub(super) async fn run_playbook(
@@ -208,19 +212,19 @@ impl SandboxBackend<'_> {
             folders,
             has_python: ansible::has_python(below),
         };
-        let (run, mut found) = ansible::command(play, setup);
-        found.kernel = Some(self.kernel_rules());
+        let (run, mut mounts) = ansible::command(play, setup);
+        mounts.kernel = Some(self.kernel_rules());
         let state = StepEnvironment {
             env: StepEnvironment::at(&self.request.bake, at).env,
             ..StepEnvironment::fresh()
         };
-        let made = self
-            .run_commands(label, &run, &state, &found, below, folder)
+        let upper_dir = self
+            .run_commands(label, &run, &state, &mounts, below, folder)
             .await;
         for folder in around.values().chain([&sources]) {
             let _ = std::fs::remove_dir_all(folder);
         }
-        made
+        upper_dir
     }
 }
 

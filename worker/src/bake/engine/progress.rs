@@ -28,8 +28,8 @@ impl BootstrapProgress for LogProgress {
     }
 
     fn note(&self, text: &str) {
-        let mut noted = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
-        if noted.insert(text.to_owned()) {
+        let mut seen_notes = self.noted.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen_notes.insert(text.to_owned()) {
             self.attempt.log.engine(self.step, text);
         }
     }

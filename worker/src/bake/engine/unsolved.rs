@@ -109,10 +109,10 @@ fn line_of(
         let YamlValue::List(packages) = &recipe.get("packages")?.value else {
             return None;
         };
-        let named = packages
+        let package_node = packages
             .iter()
             .find(|known| known.scalar() == Some(package))?;
-        (published == image).then_some(named.place.line)
+        (published == image).then_some(package_node.place.line)
     })
 }
 

@@ -57,14 +57,14 @@ impl QemuMonitor {
             if self.stream.read_line(&mut line).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            let said: Value = serde_json::from_str(&line)?;
-            if let Some(error) = said.get("error") {
+            let reply: Value = serde_json::from_str(&line)?;
+            if let Some(error) = reply.get("error") {
                 return Err(io::Error::other(format!("{order}: {}", error["desc"])));
             }
-            if said.get("return").is_some() {
+            if reply.get("return").is_some() {
                 return Ok(());
             }
-            self.restarted |= said["event"] == "RESET" && said["data"]["guest"] == true;
+            self.restarted |= reply["event"] == "RESET" && reply["data"]["guest"] == true;
         }
     }
 

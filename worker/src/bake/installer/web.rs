@@ -97,9 +97,9 @@ async fn handle_request(
 
 /// Resolves a URL path to a file. Symbolic links that leave the directory count as missing.
 fn find(folder: &Utf8Path, path: &str) -> Option<Utf8PathBuf> {
-    let found = folder.join(path.trim_start_matches('/'));
-    let found = found.canonicalize_utf8().ok()?;
-    (found.starts_with(folder) && found.is_file()).then_some(found)
+    let file_path = folder.join(path.trim_start_matches('/'));
+    let file_path = file_path.canonicalize_utf8().ok()?;
+    (file_path.starts_with(folder) && file_path.is_file()).then_some(file_path)
 }
 
 #[cfg(test)]

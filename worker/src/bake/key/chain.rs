@@ -138,9 +138,9 @@ impl ActiveBake<'_> {
 }
 
 /// A digest that identifies an image's layers.
-pub(super) fn layers_digest(named: &NamedImage) -> Digest {
+pub(super) fn layers_digest(named_image: &NamedImage) -> Digest {
     let mut hasher = blake3::Hasher::new();
-    for layer in named.image.all_layers() {
+    for layer in named_image.image.all_layers() {
         hasher.update(layer.as_bytes());
     }
     Digest::from_bytes(*hasher.finalize().as_bytes())

@@ -112,8 +112,8 @@ impl KeyInputs {
             left = rest;
             parts.insert(name, what);
         }
-        if let Some(noted) = self.keys().get_mut(&key) {
-            noted.extend(parts);
+        if let Some(key_parts) = self.keys().get_mut(&key) {
+            key_parts.extend(parts);
         }
     }
 }

@@ -84,13 +84,14 @@ impl ActiveBake<'_> {
                     stage.layers.iter().map(|layer| layer.manifest).collect()
                 }
                 CopySource::Image { image, channel } => {
-                    let named = self.named_image(image, channel, &self.label(index).to_string())?;
+                    let named_image =
+                        self.named_image(image, channel, &self.label(index).to_string())?;
                     // As with a plain copy, a layer belongs to the version that it was copied from.
                     digests.push((
                         format!("image of {name}"),
-                        super::chain::layers_digest(named),
+                        super::chain::layers_digest(named_image),
                     ));
-                    named.image.layers.clone()
+                    named_image.image.layers.clone()
                 }
             };
             let (store, indexes) = (self.context.store.clone(), self.context.indexes.clone());

@@ -37,10 +37,10 @@ impl LayerScanner<'_> {
         }
         let mut visible: BTreeMap<&str, &FileFinding> = BTreeMap::new();
         for (place, findings) in layers.iter().enumerate() {
-            let shown = findings
+            let visible_findings = findings
                 .iter()
                 .filter(|(path, _)| self.is_visible(place, path));
-            visible.extend(shown.map(|(path, finding)| (path.as_str(), finding)));
+            visible.extend(visible_findings.map(|(path, finding)| (path.as_str(), finding)));
         }
         Ok(PackageInventory::assemble(&visible, &|path| {
             self.symlink(path)

@@ -44,7 +44,7 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
     };
     let users = view.read("etc/passwd")?;
     let number = user.parse().ok();
-    let known = users.lines().find_map(|line| {
+    let user_entry = users.lines().find_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         let uid = fields.get(2)?.parse().ok()?;
         let same = match number {
@@ -57,7 +57,7 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
             home: fields.get(5).copied().unwrap_or(NO_HOME).to_owned(),
         })
     });
-    let mut account = match (known, number) {
+    let mut account = match (user_entry, number) {
         (Some(account), _) => account,
         (None, Some(uid)) => StepAccount {
             uid,
@@ -71,12 +71,12 @@ pub fn find(below: &[UnpackedLayer], owner: &str) -> Result<StepAccount, CopyErr
             Ok(gid) => gid,
             Err(_) => {
                 let groups = view.read("etc/group")?;
-                let found = groups.lines().find_map(|line| {
+                let group_id = groups.lines().find_map(|line| {
                     let mut fields = line.split(':');
                     (fields.next() == Some(group)).then_some(())?;
                     fields.nth(1)?.parse().ok()
                 });
-                found.ok_or_else(|| unknown("group", group))?
+                group_id.ok_or_else(|| unknown("group", group))?
             }
         };
     }

@@ -201,11 +201,11 @@ impl AnsibleConfig {
             };
             // An inline comment starts with a space and a semicolon.
             let value = value.split(" ;").next().unwrap_or_default().trim();
-            let found = value
+            let paths = value
                 .split(':')
                 .map(str::trim)
                 .filter(|place| !place.is_empty());
-            places.extend(found.filter_map(|place| ConfiguredPath::parse(folder, place)));
+            places.extend(paths.filter_map(|place| ConfiguredPath::parse(folder, place)));
         }
         config
     }
@@ -308,7 +308,7 @@ pub fn command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts
     binds.extend(around.map(|(place, folder)| {
         BindMount::read_only(folder.as_std_path(), format!("{AROUND}/{place}"))
     }));
-    let found = StepMounts {
+    let mounts = StepMounts {
         binds,
         files: files(play, setup),
         env: environment(setup),
@@ -331,7 +331,7 @@ pub fn command(play: &AnsibleStep, setup: PlaySetup<'_>) -> (RunStep, StepMounts
         login: play.login.clone(),
         ..RunStep::new(script(play, setup))
     };
-    (run, found)
+    (run, mounts)
 }
 
 /// The commands that run the play. `$1` is the playbook, and `$2` the requirements.
@@ -485,10 +485,10 @@ fn environment(setup: PlaySetup<'_>) -> Vec<(String, String)> {
 fn with_hint(line: &[u8]) -> Option<Vec<u8>> {
     let text = String::from_utf8_lossy(line);
     let is_error = text.contains("ERROR") || text.contains("FAILED!");
-    let found = HINTS
+    let hint_entry = HINTS
         .iter()
         .find(|(mark, _)| is_error && text.contains(mark));
-    let hint = found.map(|(_, hint)| format!(" (hint: {hint})"));
+    let hint = hint_entry.map(|(_, hint)| format!(" (hint: {hint})"));
     Some([line, hint.unwrap_or_default().as_bytes()].concat())
 }
 

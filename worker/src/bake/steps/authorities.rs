@@ -113,8 +113,8 @@ impl StepAuthorities {
                 data,
             });
         }
-        let named = VARIABLES.map(|name| (name, &bundle));
-        for (name, path) in named.into_iter().chain([("APT_CONFIG", &apt)]) {
+        let variables = VARIABLES.map(|name| (name, &bundle));
+        for (name, path) in variables.into_iter().chain([("APT_CONFIG", &apt)]) {
             let value = spec
                 .env
                 .entry(name.to_owned())
@@ -140,7 +140,7 @@ pub(super) fn is_provided(value: &str) -> bool {
 fn collect(
     path: &Utf8Path,
     is_named: bool,
-    found: &mut Vec<Vec<u8>>,
+    all_certificates: &mut Vec<Vec<u8>>,
 ) -> Result<(), StepAuthoritiesError> {
     let unreadable = |reason| StepAuthoritiesError::Read {
         path: path.to_owned(),
@@ -157,14 +157,14 @@ fn collect(
         inner.sort();
         return inner
             .iter()
-            .try_for_each(|path| collect(path, false, found));
+            .try_for_each(|path| collect(path, false, all_certificates));
     }
     let text = fs::read(path).map_err(unreadable)?;
     let certificates = certificates(&String::from_utf8_lossy(&text));
     if certificates.is_empty() && is_named {
         return Err(StepAuthoritiesError::NoCertificate(path.to_owned()));
     }
-    found.extend(certificates);
+    all_certificates.extend(certificates);
     Ok(())
 }
 

@@ -111,25 +111,28 @@ impl StepCaches {
         owner: &str,
         mounts: &[CacheMount<'_>],
     ) -> Result<HeldFolders, StepCacheError> {
-        let mut named: BTreeMap<String, Vec<&CacheMount<'_>>> = BTreeMap::new();
+        let mut mounts_by_name: BTreeMap<String, Vec<&CacheMount<'_>>> = BTreeMap::new();
         for mount in mounts {
-            named.entry(name(owner, mount)).or_default().push(mount);
+            mounts_by_name
+                .entry(name(owner, mount))
+                .or_default()
+                .push(mount);
         }
-        let mut held = HeldFolders::default();
+        let mut held_folders = HeldFolders::default();
         // Lock in name order, so that two steps never deadlock.
-        for (name, mounts) in named {
+        for (name, mounts) in mounts_by_name {
             let turn = self.lock_for(&name);
-            held.turns.push(turn.lock_owned().await);
+            held_folders.turns.push(turn.lock_owned().await);
             let data = self.folder.join(&name).join("data");
             for mount in mounts {
                 self.make(&data, mount.access)?;
-                held.binds.push(BindMount {
+                held_folders.binds.push(BindMount {
                     writable: mount.is_writable,
                     ..BindMount::writable(data.as_std_path(), mount.target)
                 });
             }
         }
-        Ok(held)
+        Ok(held_folders)
     }
 
     fn lock_for(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
@@ -180,7 +183,7 @@ impl StepCaches {
 
     /// Evicts the least recently used idle directories until the total fits. Blocks.
     pub fn shrink(&self) {
-        let mut kept = Vec::new();
+        let mut entries = Vec::new();
         for entry in fs::read_dir(&self.folder).into_iter().flatten().flatten() {
             // Skip the boot marker file next to the directories.
             let Some(metadata) = entry.metadata().ok().filter(fs::Metadata::is_dir) else {
@@ -191,11 +194,11 @@ impl StepCaches {
                 continue;
             };
             let bytes = bytes_in(&entry.path());
-            kept.push((used.unwrap_or(SystemTime::UNIX_EPOCH), name, bytes));
+            entries.push((used.unwrap_or(SystemTime::UNIX_EPOCH), name, bytes));
         }
-        kept.sort();
-        let mut total: u64 = kept.iter().map(|(_, _, bytes)| bytes).sum();
-        for (_, name, bytes) in kept {
+        entries.sort();
+        let mut total: u64 = entries.iter().map(|(_, _, bytes)| bytes).sum();
+        for (_, name, bytes) in entries {
             if total <= self.bytes_max {
                 break;
             }
@@ -222,7 +225,7 @@ fn name(owner: &str, mount: &CacheMount<'_>) -> String {
 
 /// Bytes on disk under a folder, each file once; links are not followed.
 fn bytes_in(folder: &std::path::Path) -> u64 {
-    let mut seen = BTreeSet::new();
+    let mut seen_inodes = BTreeSet::new();
     let mut folders = vec![folder.to_owned()];
     let mut bytes = 0;
     while let Some(folder) = folders.pop() {
@@ -232,7 +235,7 @@ fn bytes_in(folder: &std::path::Path) -> u64 {
             };
             if metadata.is_dir() {
                 folders.push(entry.path());
-            } else if metadata.nlink() < 2 || seen.insert((metadata.dev(), metadata.ino())) {
+            } else if metadata.nlink() < 2 || seen_inodes.insert((metadata.dev(), metadata.ino())) {
                 bytes += metadata.blocks() * 512;
             }
         }

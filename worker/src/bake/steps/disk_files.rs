@@ -94,30 +94,30 @@ impl DiskFiles {
     /// The directory cannot be changed.
     pub fn remove_from(&self, upper: &Utf8Path) -> io::Result<()> {
         for entry in &self.transient {
-            let (Some((path, found)), GeneratedNode::File(text)) =
+            let (Some((path, metadata)), GeneratedNode::File(text)) =
                 (find(upper, &entry.path), &entry.node)
             else {
                 continue;
             };
             // `chmod -R` copies a file up. Deleting /etc/hostname is a change, unlike deleting a command.
-            let is_unchanged = found.is_file()
-                && found.len() == text.len() as u64
+            let is_unchanged = metadata.is_file()
+                && metadata.len() == text.len() as u64
                 && fs::read(&path)? == text.as_bytes();
-            if is_unchanged || (found.file_type().is_char_device() && entry.path != HOSTNAME) {
+            if is_unchanged || (metadata.file_type().is_char_device() && entry.path != HOSTNAME) {
                 fs::remove_file(path)?;
             }
         }
         if self.layer.index.get(HOSTS).is_some()
-            && let Some((path, found)) = find(upper, HOSTS)
-            && found.is_file()
-            && found.len() <= 256 * HOSTS_BYTES_MAX
+            && let Some((path, metadata)) = find(upper, HOSTS)
+            && metadata.is_file()
+            && metadata.len() <= 256 * HOSTS_BYTES_MAX
         {
             let text = fs::read(&path)?;
             let lines = text.split_inclusive(|byte| *byte == b'\n');
-            let kept = lines.filter(|line| !is_own_line(line));
-            let kept: Vec<u8> = kept.flatten().copied().collect();
-            if kept != text {
-                fs::write(path, kept)?;
+            let kept_lines = lines.filter(|line| !is_own_line(line));
+            let kept_lines: Vec<u8> = kept_lines.flatten().copied().collect();
+            if kept_lines != text {
+                fs::write(path, kept_lines)?;
             }
         }
         Ok(())

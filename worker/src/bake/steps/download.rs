@@ -81,12 +81,12 @@ pub async fn get(
     tasks: &TaskRegistry,
     folder: &Utf8Path,
     cache_bytes_max: u64,
-    wanted: DownloadRequest<'_>,
+    request: DownloadRequest<'_>,
 ) -> Result<Utf8PathBuf, DownloadError> {
-    let (url, digits) = (wanted.url.to_owned(), wanted.digits.to_owned());
+    let (url, digits) = (request.url.to_owned(), request.digits.to_owned());
     let fetching =
         move |fetcher: &CachingFetcher| fetcher.fetch_by_digest(&url, &digits, BYTES_MAX);
-    fetch_filtered(proxy, tasks, folder, cache_bytes_max, wanted.url, fetching).await
+    fetch_filtered(proxy, tasks, folder, cache_bytes_max, request.url, fetching).await
 }
 
 /// Fetches a short text.

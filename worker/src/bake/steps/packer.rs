@@ -42,12 +42,12 @@ pub fn command(build: &PackerBuild, folder: &Utf8Path) -> (RunStep, StepMounts) 
         args,
         ..RunStep::new(SCRIPT)
     };
-    let found = StepMounts {
+    let mounts = StepMounts {
         binds: vec![BindMount::writable(folder.as_std_path(), FOLDER)],
         reads: Some(ui_text),
         ..StepMounts::default()
     };
-    (run, found)
+    (run, mounts)
 }
 
 /// The user-facing text in a line of Packer's machine-readable output: `TIME,TARGET,ui,say,TEXT`.

@@ -161,11 +161,11 @@ impl StepContext {
     ) -> Result<Utf8PathBuf, AttemptError> {
         check_startable(order)?;
         let caches = cache_mounts(order).map_err(|err| order.failure(&err))?;
-        let kept = self.caches.take(order.owner, &caches);
-        let kept = kept.await.map_err(|err| AttemptError::error(&err))?;
-        let binds = kept.binds.clone();
+        let held_caches = self.caches.take(order.owner, &caches);
+        let held_caches = held_caches.await.map_err(|err| AttemptError::error(&err))?;
+        let binds = held_caches.binds.clone();
         // Release the caches to the next step only once all of this step's processes have exited.
-        holding(kept, self.run_with_retries(attempt, order, &binds)).await
+        holding(held_caches, self.run_with_retries(attempt, order, &binds)).await
     }
 
     async fn run_with_retries(
@@ -318,13 +318,13 @@ impl StepContext {
             };
         let mut tail = OutputTail::new(self.failure_lines);
         let limit = order.run.timeout.duration();
-        let ended = timeout(
+        let outcome = timeout(
             &*self.clock,
             limit,
             follow(attempt, order, &mut sandbox, &mut tail),
         )
         .await;
-        let exit = match ended {
+        let exit = match outcome {
             Ok(exit) => Some(exit?),
             Err(_) => {
                 sandbox.kill();
@@ -502,7 +502,7 @@ fn cache_mounts(order: StepCommand<'_>) -> Result<Vec<CacheMount<'_>>, CopyError
         let account = account::find(order.below, user)?;
         (access.uid, access.gid) = (account.uid, account.gid);
     }
-    let listed = order.run.caches.iter().map(|path| CacheMount {
+    let declared_caches = order.run.caches.iter().map(|path| CacheMount {
         access,
         ..CacheMount::at(path)
     });
@@ -523,5 +523,5 @@ fn cache_mounts(order: StepCommand<'_>) -> Result<Vec<CacheMount<'_>>, CopyError
             }),
             _ => None,
         });
-    Ok(listed.chain(mounted).collect())
+    Ok(declared_caches.chain(mounted).collect())
 }

@@ -23,7 +23,7 @@ const NEEDED: &str = "command -v systemctl >/dev/null || \
 /// The step's command and mounts. `texts` are the contents of the files in `install`, in order.
 pub fn command(units: &SystemdStep, texts: Vec<Vec<u8>>) -> (RunStep, StepMounts) {
     let mut script = NEEDED.to_owned();
-    let mut found = StepMounts::default();
+    let mut mounts = StepMounts::default();
     for (path, data) in units.install.iter().zip(texts) {
         let name = last_segment(path);
         // Valid unit names contain no shell metacharacters.
@@ -31,7 +31,7 @@ pub fn command(units: &SystemdStep, texts: Vec<Vec<u8>>) -> (RunStep, StepMounts
             script,
             "install -D -m 0644 -- '{UNITS}/{name}' '/etc/systemd/system/{name}'"
         );
-        found.files.push(SecretFile {
+        mounts.files.push(SecretFile {
             target: format!("{UNITS}/{name}").into(),
             mode: 0o444,
             data,
@@ -43,14 +43,14 @@ pub fn command(units: &SystemdStep, texts: Vec<Vec<u8>>) -> (RunStep, StepMounts
             let _ = writeln!(script, "systemctl {verb} -- {}", units.join(" "));
         }
     }
-    found
+    mounts
         .env
         .push(("SYSTEMD_OFFLINE".to_owned(), "1".to_owned()));
     let run = RunStep {
         network: StepNetwork::None,
         ..RunStep::new(script)
     };
-    (run, found)
+    (run, mounts)
 }
 
 #[cfg(test)]

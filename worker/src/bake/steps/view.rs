@@ -32,18 +32,18 @@ impl<'a> LayerView<'a> {
             why: why.to_owned(),
         };
         let mut todo: Vec<String> = path.split('/').rev().map(str::to_owned).collect();
-        let mut done = String::new();
+        let mut resolved_path = String::new();
         let mut links = 0;
         while let Some(part) = todo.pop() {
             match part.as_str() {
                 "" | "." => continue,
                 ".." => {
-                    done.truncate(done.rfind('/').unwrap_or(0));
+                    resolved_path.truncate(resolved_path.rfind('/').unwrap_or(0));
                     continue;
                 }
                 _ => {}
             }
-            let here = join(&done, &part);
+            let here = join(&resolved_path, &part);
             match self.at(&here).map(|(_, entry)| &entry.node) {
                 Some(LayerNode::Symlink { target }) => {
                     links += 1;
@@ -51,11 +51,11 @@ impl<'a> LayerView<'a> {
                         return Err(bad("leads through too many symbolic links"));
                     }
                     if target.starts_with('/') {
-                        done.clear();
+                        resolved_path.clear();
                     }
                     todo.extend(target.split('/').rev().map(str::to_owned));
                 }
-                Some(LayerNode::Folder { .. }) | None => done = here,
+                Some(LayerNode::Folder { .. }) | None => resolved_path = here,
                 Some(_) => {
                     return Err(CopyError::Path {
                         path: format!("/{here}"),
@@ -64,7 +64,7 @@ impl<'a> LayerView<'a> {
                 }
             }
         }
-        Ok(done)
+        Ok(resolved_path)
     }
 
     /// The entry that a path finally resolves to, following a link in its last component too.

@@ -37,39 +37,49 @@ impl InstanceReplacement<'_, '_> {
     /// Stores the evidence of an instance that this batch is about to take out because it failed.
     pub(super) async fn record_predecessor(&self) {
         let batch = self.work.batch;
-        let Some(seen) = self.latest().filter(|seen| !self.is_changed(Some(seen))) else {
+        let Some(observation) = self
+            .latest()
+            .filter(|observation| !self.is_changed(Some(observation)))
+        else {
             return;
         };
         let order = &batch.order;
         let is_repair = order.batch.is_none() && matches!(order.action, BatchAction::Deploy(_));
-        let is_down = seen.phase != ProvisioningPhase::Running;
+        let is_down = observation.phase != ProvisioningPhase::Running;
         let mut failed = batch.failed.iter();
         if order.action != BatchAction::Restart
             && failed.any(|all| all.instances.contains(self.name))
         {
-            self.record(&seen, EvidenceCause::RolledBack, None).await;
+            self.record(&observation, EvidenceCause::RolledBack, None)
+                .await;
         } else if is_repair && (is_down || order.replaces.contains_key(self.name)) {
-            self.record(&seen, EvidenceCause::Unhealthy, None).await;
+            self.record(&observation, EvidenceCause::Unhealthy, None)
+                .await;
         }
     }
 
     /// Stores the evidence of an instance that has failed this batch.
     pub(super) async fn record_failure(&self, reason: &str) {
         let is_removal = self.work.batch.order.action == BatchAction::Remove;
-        if let Some(seen) = self.latest().filter(|_| !is_removal) {
-            self.record(&seen, EvidenceCause::Failed, Some(reason))
+        if let Some(observation) = self.latest().filter(|_| !is_removal) {
+            self.record(&observation, EvidenceCause::Failed, Some(reason))
                 .await;
         }
     }
 
-    async fn record(&self, seen: &InstanceObservation, cause: EvidenceCause, reason: Option<&str>) {
+    async fn record(
+        &self,
+        observation: &InstanceObservation,
+        cause: EvidenceCause,
+        reason: Option<&str>,
+    ) {
         let (attempt, batch) = (self.work.attempt, self.work.batch);
-        let (Some(writer), Some(daemon)) = (&attempt.evidence, self.daemon_of(seen)) else {
+        let (Some(writer), Some(daemon)) = (&attempt.evidence, self.daemon_of(observation)) else {
             return;
         };
         let clock = &*self.work.executor.clock;
-        let asking = self.work.daemons.ask(seen, &GuestRequest::Status);
-        let report = match seen.phase {
+        let asking = self.work.daemons.ask(observation, &GuestRequest::Status);
+        let report = match observation.phase {
             ProvisioningPhase::Running => flatten(timeout(clock, PATIENCE, asking).await),
             _ => Err("it was not running".to_owned()),
         };
@@ -95,7 +105,7 @@ impl InstanceReplacement<'_, '_> {
             return;
         };
         let fault = report.as_ref().ok().and_then(|report| report.fault());
-        let fallback = (cause == EvidenceCause::Unhealthy).then_some(seen.note.as_str());
+        let fallback = (cause == EvidenceCause::Unhealthy).then_some(observation.note.as_str());
         let reason = reason.or(fault.as_deref()).or(fallback).unwrap_or_default();
         let mut evidence = v1::InstanceEvidence {
             fleet: batch.fleet.name.to_string(),
@@ -119,7 +129,7 @@ impl InstanceReplacement<'_, '_> {
         let read = match report {
             Ok(report) => {
                 evidence.units = report.services.into_iter().map(unit).collect();
-                let reading = self.read_lines(seen, &mut evidence.lines);
+                let reading = self.read_lines(observation, &mut evidence.lines);
                 flatten(timeout(clock, PATIENCE, reading).await)
             }
             Err(why) => Err(why),
@@ -135,14 +145,14 @@ impl InstanceReplacement<'_, '_> {
     /// Keeps the lines that have arrived if it is cancelled.
     async fn read_lines(
         &self,
-        seen: &InstanceObservation,
+        observation: &InstanceObservation,
         lines: &mut Vec<v1::FleetLogLine>,
     ) -> Result<(), GuestError> {
         let request = GuestRequest::Logs(GuestLogQuery {
             last: Some(LINES),
             ..GuestLogQuery::default()
         });
-        let mut call = self.work.daemons.open(seen, &request).await?;
+        let mut call = self.work.daemons.open(observation, &request).await?;
         loop {
             let frame = match call.next().await? {
                 Some(GuestReply::Lines(frame)) => frame,

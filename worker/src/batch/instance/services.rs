@@ -71,8 +71,8 @@ struct WaitProgress {
 
 impl InstanceReplacement<'_, '_> {
     /// The daemon of the version that an instance runs, if the order knows of one.
-    pub(super) fn daemon_of(&self, seen: &InstanceObservation) -> Option<&DaemonVersion> {
-        let version = version_of(&seen.image)?;
+    pub(super) fn daemon_of(&self, observation: &InstanceObservation) -> Option<&DaemonVersion> {
+        let version = version_of(&observation.image)?;
         let mut daemons = self.work.batch.daemons.iter();
         daemons.find(|daemon| daemon.version == version)
     }
@@ -105,11 +105,11 @@ impl InstanceReplacement<'_, '_> {
         let mut progress = WaitProgress::default();
         let mut refusals = 0;
         while !left().is_zero() {
-            let is_reachable = |seen: &InstanceObservation| seen.daemon.is_some();
-            let Some(seen) = self.until_running(left(), is_reachable).await? else {
+            let is_reachable = |observation: &InstanceObservation| observation.daemon.is_some();
+            let Some(observation) = self.until_running(left(), is_reachable).await? else {
                 break;
             };
-            let supervising = self.supervise(&seen, &mut progress);
+            let supervising = self.supervise(&observation, &mut progress);
             let Ok(result) = timeout(&**clock, left(), supervising).await else {
                 break;
             };
@@ -166,15 +166,16 @@ impl InstanceReplacement<'_, '_> {
         let mut healthy_at: Option<Duration> = None;
         let mut is_paused = false;
         loop {
-            let is_same = |seen: &InstanceObservation| {
-                seen.phase == ProvisioningPhase::Running && is_same_machine(seen, machine)
+            let is_same = |observation: &InstanceObservation| {
+                observation.phase == ProvisioningPhase::Running
+                    && is_same_machine(observation, machine)
             };
-            let Some(seen) = self.latest().filter(is_same) else {
+            let Some(observation) = self.latest().filter(is_same) else {
                 return Err(Interruption::Retry(None));
             };
             let is_settled = healthy_at.is_some_and(|at| clock.monotonic() >= at);
-            if is_settled && (is_paused || seen.health == ProviderHealth::Healthy) {
-                return Ok(seen);
+            if is_settled && (is_paused || observation.health == ProviderHealth::Healthy) {
+                return Ok(observation);
             }
             let is_settling = healthy_at.is_some() && !is_settled;
             let status = tokio::select! {
@@ -258,19 +259,19 @@ impl InstanceReplacement<'_, '_> {
     /// only for an instance that stays, because a broken one must remain replaceable.
     pub(super) async fn stop_services(
         &self,
-        seen: &InstanceObservation,
+        observation: &InstanceObservation,
         mode: GuestMode,
         stays: bool,
     ) -> Result<(), AttemptError> {
         let (batch, clock) = (self.work.batch, &self.work.executor.clock);
-        let known = self.daemon_of(seen);
+        let known_daemon = self.daemon_of(observation);
         // A drifted instance may run a version with a daemon that the order does not name.
         let stop_timeouts = batch.daemons.iter().map(|daemon| daemon.stop_timeout);
-        let stop_timeout = known.map(|daemon| daemon.stop_timeout);
+        let stop_timeout = known_daemon.map(|daemon| daemon.stop_timeout);
         let Some(stop_timeout) = stop_timeout.or_else(|| stop_timeouts.max()) else {
             return Ok(());
         };
-        if known.is_some() {
+        if known_daemon.is_some() {
             self.log(describe(mode));
         }
         let (request, limit) = (
@@ -280,13 +281,18 @@ impl InstanceReplacement<'_, '_> {
         let mut tries = 0;
         let error = loop {
             self.work.attempt.lease.permit().await?;
-            let error = match timeout(&**clock, limit, self.work.daemons.ask(seen, &request)).await
+            let error = match timeout(
+                &**clock,
+                limit,
+                self.work.daemons.ask(observation, &request),
+            )
+            .await
             {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(error)) => error,
                 Err(late) => break GuestError::Unreachable(late.to_string()),
             };
-            if known.is_none() || error.refusal() == Some(GuestRefusalKind::NoRelease) {
+            if known_daemon.is_none() || error.refusal() == Some(GuestRefusalKind::NoRelease) {
                 return Ok(());
             }
             tries += 1;

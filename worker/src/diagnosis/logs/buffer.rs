@@ -96,16 +96,17 @@ impl LineBuffer {
     pub(super) fn take_settled(&mut self) -> Vec<FleetLogLine> {
         let settled = self.lines[..self.settled].iter();
         let until = settled.map(|line| line.at_us).max();
-        let mut taken = std::mem::take(&mut self.lines);
-        taken.sort_by_key(|line| line.at_us);
-        let rest = taken.split_off(taken.partition_point(|line| Some(line.at_us) <= until));
+        let mut settled_lines = std::mem::take(&mut self.lines);
+        settled_lines.sort_by_key(|line| line.at_us);
+        let rest = settled_lines
+            .split_off(settled_lines.partition_point(|line| Some(line.at_us) <= until));
         self.bytes = 0;
         self.bytes_by_instance.clear();
         for line in &rest {
             self.count(line);
         }
         (self.settled, self.lines) = (rest.len(), rest);
-        taken
+        settled_lines
     }
 
     /// The lines dropped since the last call, by instance.

@@ -57,10 +57,10 @@ impl WatchState {
             let Some(round) = &mut self.round else {
                 match self.provider.start_watch_round(&self.fleet).await {
                     Ok(round) => {
-                        let seen = round.observation();
+                        let observation = round.observation();
                         self.round = Some(round);
-                        if let Some(seen) = self.if_changed(seen) {
-                            return Ok(seen);
+                        if let Some(observation) = self.if_changed(observation) {
+                            return Ok(observation);
                         }
                     }
                     Err(err) => {
@@ -77,9 +77,9 @@ impl WatchState {
             let left = round.until.saturating_sub(clock.monotonic());
             match timeout(clock, left, round.change()).await {
                 Ok(Ok(())) => {
-                    let seen = round.observation();
-                    if let Some(seen) = self.if_changed(seen) {
-                        return Ok(seen);
+                    let observation = round.observation();
+                    if let Some(observation) = self.if_changed(observation) {
+                        return Ok(observation);
                     }
                 }
                 // A set was deleted or the cloud is down; a new round determines which.
@@ -92,12 +92,12 @@ impl WatchState {
         }
     }
 
-    fn if_changed(&mut self, seen: FleetObservation) -> Option<FleetObservation> {
-        if self.last.as_ref() == Some(&seen) {
+    fn if_changed(&mut self, observation: FleetObservation) -> Option<FleetObservation> {
+        if self.last.as_ref() == Some(&observation) {
             return None;
         }
-        self.last = Some(seen.clone());
-        Some(seen)
+        self.last = Some(observation.clone());
+        Some(observation)
     }
 }
 

@@ -92,13 +92,13 @@ fn is_address(value: &str) -> bool {
 
 /// The positive matchers whose whole value is a placeholder.
 fn selectors(query: &str) -> Vec<InstanceSelector<'_>> {
-    let mut found = Vec::new();
+    let mut selectors = Vec::new();
     for placeholder in [INSTANCE_ADDRESSES, INSTANCE_NAMES] {
         for (at, _) in query.match_indices(placeholder) {
-            found.extend(selector(query, at, placeholder));
+            selectors.extend(selector(query, at, placeholder));
         }
     }
-    found
+    selectors
 }
 
 fn selector<'q>(

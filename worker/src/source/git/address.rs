@@ -140,16 +140,17 @@ pub(super) fn resolve(
         let sibling = sibling.ok_or("names no repository that the farm hosts for this team")?;
         return Ok(beside(sibling.clone()));
     }
-    let named = CloneUrl::parse(url).ok_or("is neither relative nor an http, https or ssh URL")?;
+    let clone_url =
+        CloneUrl::parse(url).ok_or("is neither relative nor an http, https or ssh URL")?;
     let needs_key = |base: &CloneUrl<'_>| base.transport == Transport::Ssh && !has_credentials;
-    if let Some(base) = base.filter(|base| named.is_on_server_of(base) && !needs_key(base)) {
-        return Ok(beside(format!("{}{}", base.prefix, named.path)));
+    if let Some(base) = base.filter(|base| clone_url.is_on_server_of(base) && !needs_key(base)) {
+        return Ok(beside(format!("{}{}", base.prefix, clone_url.path)));
     }
-    match named.transport {
+    match clone_url.transport {
         Transport::Http | Transport::Https => {
             let scheme = url.split_once("://").map_or("", |(scheme, _)| scheme);
             Ok(ResolvedRemote {
-                url: format!("{scheme}://{}/{}", named.server, named.path),
+                url: format!("{scheme}://{}/{}", clone_url.server, clone_url.path),
                 is_foreign: true,
             })
         }

@@ -93,8 +93,8 @@ impl CommitFetch<'_> {
             return Ok(Vec::new());
         }
         let paths = parsed.keys().map(|place| files[*place].path.as_str());
-        let kept = self.kept_in_lfs(commit, paths).await?;
-        let is_kept = |place: usize| kept.contains(&files[place].path);
+        let lfs_paths = self.kept_in_lfs(commit, paths).await?;
+        let is_kept = |place: usize| lfs_paths.contains(&files[place].path);
         let mut plain = parsed
             .iter()
             .filter(|(at, it)| it.is_ok() && !is_kept(**at));
@@ -115,15 +115,15 @@ impl CommitFetch<'_> {
                 is_ours,
             });
         };
-        let mut found: BTreeMap<usize, LfsPointer> = BTreeMap::new();
+        let mut pointers_by_index: BTreeMap<usize, LfsPointer> = BTreeMap::new();
         for (place, pointer) in parsed {
             match pointer {
-                Ok(pointer) => drop(found.insert(place, pointer)),
+                Ok(pointer) => drop(pointers_by_index.insert(place, pointer)),
                 Err(error) => gap(&files[place].path, &error.to_string(), false),
             }
         }
         let mut left = left;
-        found.retain(|place, pointer| match left.checked_sub(pointer.size) {
+        pointers_by_index.retain(|place, pointer| match left.checked_sub(pointer.size) {
             Some(rest) => {
                 left = rest;
                 true
@@ -137,17 +137,17 @@ impl CommitFetch<'_> {
                 false
             }
         });
-        let wanted: BTreeSet<LfsPointer> = found.values().cloned().collect();
-        if !wanted.is_empty() {
-            let bytes: u64 = wanted.iter().map(|pointer| pointer.size).sum();
+        let pointers: BTreeSet<LfsPointer> = pointers_by_index.values().cloned().collect();
+        if !pointers.is_empty() {
+            let bytes: u64 = pointers.iter().map(|pointer| pointer.size).sum();
             let text = format!(
                 "{} files of {bytes} bytes are stored in Git LFS",
-                wanted.len()
+                pointers.len()
             );
             self.attempt.log.engine(0, text);
         }
-        let troubles = self.fetch_objects(commit, wanted).await?;
-        for (place, pointer) in found {
+        let troubles = self.fetch_objects(commit, pointers).await?;
+        for (place, pointer) in pointers_by_index {
             let file = &mut files[place];
             if let Some(trouble) = troubles.get(&pointer) {
                 gap(&file.path, &trouble.why, trouble.is_ours);
@@ -180,8 +180,8 @@ impl CommitFetch<'_> {
         let mut process = self.local();
         process.env("GIT_INDEX_FILE", &index);
         process.args(["check-attr", "--cached", "--stdin", "-z", "filter"]);
-        let asked: String = paths.map(|path| format!("{path}\0")).collect();
-        let answer = process.output_with_input(asked.as_bytes(), LOCAL_TIMEOUT, LISTING_MAX);
+        let input: String = paths.map(|path| format!("{path}\0")).collect();
+        let answer = process.output_with_input(input.as_bytes(), LOCAL_TIMEOUT, LISTING_MAX);
         let answer = answer.await.map_err(|err| AttemptError::error(&err))?;
         // Path, attribute and value, in turn.
         let fields: Vec<&[u8]> = answer.split(|byte| *byte == 0).collect();
@@ -219,7 +219,7 @@ struct TreeListing {
 
 impl TreeListing {
     fn parse(listing: &[u8], limit: u64) -> Result<TreeListing, AttemptError> {
-        let mut found = TreeListing::default();
+        let mut tree_listing = TreeListing::default();
         for line in listing.split(|byte| *byte == 0).filter(|l| !l.is_empty()) {
             let strange = || {
                 let line = String::from_utf8_lossy(line);
@@ -248,7 +248,7 @@ impl TreeListing {
                 "100755" => ObjectKind::Executable,
                 "120000" => ObjectKind::Link,
                 "160000" => {
-                    found.submodules.push(PinnedSubmodule {
+                    tree_listing.submodules.push(PinnedSubmodule {
                         path: path.to_owned(),
                         commit: id.to_owned(),
                         settings: BTreeMap::new(),
@@ -263,21 +263,21 @@ impl TreeListing {
                     "the symbolic link {path} is too long"
                 )));
             }
-            found.total = found.total.saturating_add(size);
-            found.entries.push(ListedEntry {
+            tree_listing.total = tree_listing.total.saturating_add(size);
+            tree_listing.entries.push(ListedEntry {
                 path: path.to_owned(),
                 id: id.to_owned(),
                 kind,
                 size,
             });
         }
-        let (total, count) = (found.total, found.entries.len());
+        let (total, count) = (tree_listing.total, tree_listing.entries.len());
         if total > limit || count > ENTRIES_MAX {
             return Err(AttemptError::failed(format!(
                 "the commit has {count} files of {total} bytes; at most {ENTRIES_MAX} files of {limit} bytes are allowed (source.tree_max)"
             )));
         }
-        Ok(found)
+        Ok(tree_listing)
     }
 }
 

@@ -99,11 +99,11 @@ impl CommitFetch<'_> {
     pub(super) async fn fetch_objects(
         &self,
         commit: &str,
-        wanted: BTreeSet<LfsPointer>,
+        pointers: BTreeSet<LfsPointer>,
     ) -> Result<ObjectFailures, AttemptError> {
         let cache = ObjectCache {
             path: self.cache.path.clone(),
-            wanted: Arc::new(wanted),
+            wanted: Arc::new(pointers),
         };
         let mut missing: Vec<LfsPointer> = cache.missing();
         if missing.is_empty() {
@@ -164,15 +164,15 @@ impl CommitFetch<'_> {
                 is_ours: !err.0.contains("has no object"),
                 why: err.0,
             });
-            let (cache, wanted) = (cache.clone(), pointer.clone());
+            let (cache, lfs_pointer) = (cache.clone(), pointer.clone());
             let taking = move || {
-                let taken = fetched.and_then(|()| {
+                let insert_result = fetched.and_then(|()| {
                     let file = fs::File::open(&part).map_err(|err| cache_failure(&err))?;
-                    cache.verify_and_insert(&wanted, file)
+                    cache.verify_and_insert(&lfs_pointer, file)
                 });
                 // It may not exist, and the cache's next user removes a leftover.
                 let _ = fs::remove_file(&part);
-                taken
+                insert_result
             };
             if let Err(trouble) = self.git.tasks.blocking("take-lfs", taking).await? {
                 troubles.insert(pointer, trouble);
@@ -217,8 +217,8 @@ impl CommitFetch<'_> {
             let mut process = self.local();
             process.args(["config", &blob, "--get", key]);
             // The command fails if the file or the key does not exist.
-            if let Ok(said) = process.output(LOCAL_TIMEOUT, LISTING_MAX).await {
-                let url: Url = String::from_utf8_lossy(&said).trim().parse().ok()?;
+            if let Ok(stdout) = process.output(LOCAL_TIMEOUT, LISTING_MAX).await {
+                let url: Url = String::from_utf8_lossy(&stdout).trim().parse().ok()?;
                 return matches!(url.scheme(), "http" | "https").then_some(url);
             }
         }
@@ -279,8 +279,8 @@ impl CommitFetch<'_> {
         }
         let command = format!("git-lfs-authenticate {} download", quoted(&ssh.path));
         process.args(["--", &ssh.user_and_host, &command]);
-        let said = match process.output(LOCAL_TIMEOUT, LISTING_MAX).await {
-            Ok(said) => said,
+        let stdout = match process.output(LOCAL_TIMEOUT, LISTING_MAX).await {
+            Ok(stdout) => stdout,
             Err(err) => {
                 // Servers without this program expect a login over HTTPS.
                 let is_unknown = matches!(&err, ProcessError::Failed { status, .. } if status.code() == Some(127))
@@ -300,7 +300,7 @@ impl CommitFetch<'_> {
                 };
             }
         };
-        let action: TransferAction = serde_json::from_slice(&said).map_err(|err| {
+        let action: TransferAction = serde_json::from_slice(&stdout).map_err(|err| {
             ObjectFailure::retryable(format!(
                 "{} responded to git-lfs-authenticate with {err}",
                 ssh.host
@@ -339,7 +339,7 @@ struct HttpServer {
 
 impl HttpServer {
     fn own(mut url: Url, login: Option<Secret<String>>) -> HttpServer {
-        let written = (!url.username().is_empty()).then(|| {
+        let url_login = (!url.username().is_empty()).then(|| {
             basic(
                 &decoded(url.username()),
                 &decoded(url.password().unwrap_or_default()),
@@ -347,7 +347,7 @@ impl HttpServer {
         });
         // This fails only for URLs without a host.
         let _ = (url.set_username(""), url.set_password(None));
-        let login = login.or(written);
+        let login = login.or(url_login);
         HttpServer {
             url,
             headers: login
@@ -530,8 +530,8 @@ impl ObjectCache {
             part.write_all(&piece[..read])
                 .map_err(|err| cache_failure(&err))?;
         }
-        let found = hex(&hasher.finalize());
-        if size != pointer.size || found != pointer.oid {
+        let actual_oid = hex(&hasher.finalize());
+        if size != pointer.size || actual_oid != pointer.oid {
             return Err(ObjectFailure::retryable(format!(
                 "its server returned something other than the object {} of {} bytes",
                 pointer.oid, pointer.size
@@ -549,8 +549,8 @@ impl ObjectCache {
                 object_path(from, pointer),
                 object_path(&from.join(".git"), pointer),
             ];
-            let found = places.iter().find_map(|path| fs::File::open(path).ok());
-            let file = found.ok_or_else(|| {
+            let source_file = places.iter().find_map(|path| fs::File::open(path).ok());
+            let file = source_file.ok_or_else(|| {
                 ObjectFailure::permanent(format!(
                     "the repository has no object {}; push it with `git lfs push --all`",
                     pointer.oid
@@ -567,14 +567,14 @@ impl ObjectCache {
 
     /// Removes the objects that the commit does not need.
     fn tidy(&self) {
-        let wanted: BTreeSet<&str> = self.wanted.iter().map(|p| p.oid.as_str()).collect();
+        let wanted_oids: BTreeSet<&str> = self.wanted.iter().map(|p| p.oid.as_str()).collect();
         let mut folders = vec![self.path.join("lfs/objects")];
         while let Some(folder) = folders.pop() {
             for entry in folder.read_dir_utf8().into_iter().flatten().flatten() {
                 let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
                 if is_folder {
                     folders.push(entry.into_path());
-                } else if !wanted.contains(entry.file_name()) {
+                } else if !wanted_oids.contains(entry.file_name()) {
                     // Ignore errors, because the next cleanup finds any leftovers.
                     let _ = fs::remove_file(entry.path());
                 }

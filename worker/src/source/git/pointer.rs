@@ -50,9 +50,9 @@ impl LfsPointer {
             .map(|line| line.split_once([' ', '\t']).unwrap_or((line, "")))
             .map(|(key, value)| (key, value.trim()))
             .collect();
-        let values = |wanted: &str| -> Vec<&str> {
-            let found = pairs.iter().filter(|(key, _)| *key == wanted);
-            found.map(|(_, value)| *value).collect()
+        let values = |key_name: &str| -> Vec<&str> {
+            let matches = pairs.iter().filter(|(key, _)| *key == key_name);
+            matches.map(|(_, value)| *value).collect()
         };
         let (versions, oids, sizes) = (values("version"), values("oid"), values("size"));
         let is_marked = |version: &&str| MARKS.iter().any(|mark| version.contains(mark));

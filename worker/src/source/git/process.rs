@@ -55,18 +55,18 @@ impl ProcessError {
 
     /// Whether the server asks for fewer requests.
     pub(super) fn is_rate_limit(&self) -> bool {
-        let said = self.git_message();
-        said.contains("returned error: 429") || said.contains("HTTP 429")
+        let message = self.git_message();
+        message.contains("returned error: 429") || message.contains("HTTP 429")
     }
 
     /// Whether the error may come from a server that serves only branch heads. Such a server
     /// responds with a message instead of timing out.
     pub(super) fn may_be_refused_commit(&self) -> bool {
-        let said = self.git_message();
-        said.contains("not our ref")
-            || said.contains("unadvertised object")
-            || said.contains("not support shallow")
-            || said.contains("remote ref")
+        let message = self.git_message();
+        message.contains("not our ref")
+            || message.contains("unadvertised object")
+            || message.contains("not support shallow")
+            || message.contains("remote ref")
     }
 }
 
@@ -225,8 +225,8 @@ impl RunningGit {
         let mut printed = Vec::new();
         let mut complaint = Vec::new();
         let complaining = async {
-            let mut kept = (&mut stderr).take(COMPLAINT_MAX as u64);
-            kept.read_to_end(&mut complaint).await?;
+            let mut limited_stderr = (&mut stderr).take(COMPLAINT_MAX as u64);
+            limited_stderr.read_to_end(&mut complaint).await?;
             tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await
         };
         let printing = async {

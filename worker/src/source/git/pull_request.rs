@@ -52,7 +52,7 @@ impl CommitFetch<'_> {
     async fn merge_base(&self, one: &str, other: &str) -> Option<String> {
         let mut process = self.local();
         process.args(["merge-base", one, other]);
-        let found = process.output(LOCAL_TIMEOUT, LISTING_MAX).await.ok()?;
-        Some(String::from_utf8_lossy(&found).trim().to_owned())
+        let stdout = process.output(LOCAL_TIMEOUT, LISTING_MAX).await.ok()?;
+        Some(String::from_utf8_lossy(&stdout).trim().to_owned())
     }
 }

@@ -50,9 +50,13 @@ pub(super) async fn with_progress<T: Send + 'static>(
     }
 }
 
-fn progress_line(verb: &str, (done, total): (u64, u64)) -> String {
-    match done.min(total).saturating_mul(100).checked_div(total) {
-        Some(percent) => format!("{verb}: {} of {} ({percent}%)", bytes(done), bytes(total)),
+fn progress_line(verb: &str, (done_bytes, total): (u64, u64)) -> String {
+    match done_bytes.min(total).saturating_mul(100).checked_div(total) {
+        Some(percent) => format!(
+            "{verb}: {} of {} ({percent}%)",
+            bytes(done_bytes),
+            bytes(total)
+        ),
         None => format!("{verb}: listing the files"),
     }
 }
@@ -71,19 +75,26 @@ pub(super) fn show(
         all.extend(more);
         all.insert("index".to_owned(), index.clone().into());
     }
-    let files = |found: FileCount| {
-        let number = usize::try_from(found.files).unwrap_or(usize::MAX);
+    let files = |file_count: FileCount| {
+        let number = usize::try_from(file_count.files).unwrap_or(usize::MAX);
         let place = summary
             .relies_on
             .as_ref()
             .map_or("", |_| ", in the account");
-        format!("{}, {}{place}", count(number, "file"), bytes(found.bytes))
+        format!(
+            "{}, {}{place}",
+            count(number, "file"),
+            bytes(file_count.bytes)
+        )
     };
-    let made = Timestamp::from_millis(summary.made_at_ms);
+    let created_at = Timestamp::from_millis(summary.made_at_ms);
     let mut lines = vec![
         ("backup", summary.id.clone()),
         ("farm", summary.farm.clone()),
-        ("made", format!("{made} with oast {}", summary.made_by)),
+        (
+            "made",
+            format!("{created_at} with oast {}", summary.made_by),
+        ),
         ("state", bytes(summary.state_bytes)),
         ("artifacts", files(summary.artifacts)),
         ("logs", files(summary.logs)),

@@ -117,10 +117,10 @@ async fn restore(args: &Args, output: OutputArgs) -> anyhow::Result<ProcessExit>
     let gaps = with_progress("Restoring", output, move |progress| filling.fill(progress)).await?;
     // The command cannot be repeated once the data directory exists.
     give()?;
-    let (made, waiting) = keeping_owner(&config.data_dir, || restore.finish(&SystemClock))?;
+    let (outcome, waiting) = keeping_owner(&config.data_dir, || restore.finish(&SystemClock))?;
     give()?;
 
-    let cluster = made.cluster.to_string();
+    let cluster = outcome.cluster.to_string();
     let value = json!({
         "backup": id,
         "cluster": cluster,

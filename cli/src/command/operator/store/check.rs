@@ -46,8 +46,8 @@ pub async fn ask(
         }
         if message.objects > 0 && SystemClock.monotonic() >= shown_at + REPORT {
             shown_at = SystemClock.monotonic();
-            let (done, objects) = (message.checked_objects, message.objects);
-            note(format!("Checked {done} of {objects} objects."));
+            let (checked_count, objects) = (message.checked_objects, message.objects);
+            note(format!("Checked {checked_count} of {objects} objects."));
         }
     }
     Err(Status::aborted(STOPPED))
@@ -65,8 +65,8 @@ pub async fn run(
     let CheckedStore {
         objects, findings, ..
     } = ask(client, request).await?;
-    let listed = to_json(&findings);
-    let value = json!({ "readAll": read_all, "objects": objects, "findings": listed });
+    let findings_json = to_json(&findings);
+    let value = json!({ "readAll": read_all, "objects": objects, "findings": findings_json });
     let verdict = if findings.is_empty() { "ok" } else { "faulty" };
     output.one(verdict, &value, || match (findings.is_empty(), read_all) {
         (true, true) => format!("All {objects} objects that the farm needs are intact.\n"),
@@ -83,7 +83,7 @@ pub async fn run(
 }
 
 pub fn to_json(findings: &[v1::StoreCheckFinding]) -> Vec<Value> {
-    let listed = findings.iter().map(|finding| {
+    let entries = findings.iter().map(|finding| {
         json!({
             "kind": finding.kind,
             "name": finding.name,
@@ -94,7 +94,7 @@ pub fn to_json(findings: &[v1::StoreCheckFinding]) -> Vec<Value> {
             "fix": finding.fix,
         })
     });
-    listed.collect()
+    entries.collect()
 }
 
 pub fn describe(findings: &[v1::StoreCheckFinding], is_wide: bool) -> String {
@@ -102,8 +102,8 @@ pub fn describe(findings: &[v1::StoreCheckFinding], is_wide: bool) -> String {
     for finding in findings {
         let (kind, name) = (&finding.kind, &finding.name);
         lines.push(format!("{kind} {name}: {}", finding.problem));
-        let shown = if is_wide { usize::MAX } else { OBJECTS_SHOWN };
-        let objects = finding.objects.iter().take(shown);
+        let max_shown = if is_wide { usize::MAX } else { OBJECTS_SHOWN };
+        let objects = finding.objects.iter().take(max_shown);
         lines.extend(objects.map(|object| format!("  {object}")));
         lines.push(format!("  Fix: {}.", finding.fix));
     }

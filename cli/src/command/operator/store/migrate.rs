@@ -54,14 +54,14 @@ pub async fn run(
     if !confirm(&question, args.yes)? {
         return Ok(DECLINED);
     }
-    let asked = client.call(|member| {
+    let call = client.call(|member| {
         let (request_id, url) = (request_id.clone(), url.clone());
         async move {
             let request = v1::MigrateStoreRequest { request_id, url };
             member.operator().migrate_store(request).await
         }
     });
-    let mut status = asked.await?;
+    let mut status = call.await?;
     if !args.detach {
         status = follow(client, output, status).await?;
     }
@@ -79,22 +79,22 @@ pub async fn run(
 }
 
 async fn get(client: &FarmClient) -> Result<StoreMigrationStatus, tonic::Status> {
-    let asked = client.call(|member| async move {
+    let call = client.call(|member| async move {
         let request = v1::GetStoreMigrationRequest {};
         member.operator().get_store_migration(request).await
     });
-    asked.await
+    call.await
 }
 
 async fn cancel(client: &FarmClient, id: &str) -> Result<StoreMigrationStatus, tonic::Status> {
-    let asked = client.call(|member| {
+    let call = client.call(|member| {
         let request_id = id.to_owned();
         async move {
             let request = v1::CancelStoreMigrationRequest { request_id };
             member.operator().cancel_store_migration(request).await
         }
     });
-    asked.await
+    call.await
 }
 
 /// Shows progress until the migration has ended and no member uses the folder.
@@ -103,12 +103,12 @@ async fn follow(
     output: OutputArgs,
     mut status: StoreMigrationStatus,
 ) -> anyhow::Result<StoreMigrationStatus> {
-    let (mut shown, mut shown_at) = (StoreMigrationStatus::default(), Duration::ZERO);
+    let (mut last_status, mut shown_at) = (StoreMigrationStatus::default(), Duration::ZERO);
     while !has_ended(&status) {
         let now = SystemClock.monotonic();
-        let is_new_phase = status.phase != shown.phase;
-        if is_new_phase || (status != shown && now >= shown_at + REPORT) {
-            if shown.phase.is_empty() {
+        let is_new_phase = status.phase != last_status.phase;
+        if is_new_phase || (status != last_status && now >= shown_at + REPORT) {
+            if last_status.phase.is_empty() {
                 note(
                     "The migration runs on the farm, and continues if you interrupt this command.",
                 );
@@ -119,18 +119,18 @@ async fn follow(
             }
             // Members confirm a new phase within moments, so only a longer wait is worth a line.
             let waiting = status.waiting.iter().filter(|_| !is_new_phase);
-            for obstacle in waiting.filter(|one| !shown.waiting.contains(one)) {
+            for obstacle in waiting.filter(|one| !last_status.waiting.contains(one)) {
                 note(format!("Waiting for {}.", plain(obstacle)));
             }
-            if !status.problem.is_empty() && status.problem != shown.problem {
+            if !status.problem.is_empty() && status.problem != last_status.problem {
                 note(format!(
                     "Retrying after an error: {}",
                     plain(&status.problem)
                 ));
             }
-            (shown, shown_at) = (status.clone(), now);
+            (last_status, shown_at) = (status.clone(), now);
             if is_new_phase {
-                shown.waiting.clear();
+                last_status.waiting.clear();
             }
         }
         SystemClock.sleep(LOOK).await;

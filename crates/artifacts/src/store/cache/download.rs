@@ -51,19 +51,19 @@ impl ArtifactStore {
         let Some(upstream) = &placement.upstream else {
             return Ok(());
         };
-        let wanted = self.missing(&distinct(chunks));
-        if wanted.is_empty() {
+        let missing_chunks = self.missing(&distinct(chunks));
+        if missing_chunks.is_empty() {
             return Ok(());
         }
         self.wrapped(|| {
             // The claim comes first, because a neighbor may ask as soon as the leader has answered.
-            let (claim, own) = placement.transfers.claim(&wanted);
+            let (claim, own) = placement.transfers.claim(&missing_chunks);
             match upstream.nearby().filter(|_| own.len() >= NEARBY_MIN) {
                 Some(nearby) => self.fetch_with_neighbors(nearby, &claim, own)?,
                 None => self.fetch_from_members(&claim, &own)?,
             }
             drop(claim);
-            placement.transfers.wait_for(&wanted, OTHER_FETCH);
+            placement.transfers.wait_for(&missing_chunks, OTHER_FETCH);
             Ok(())
         })
     }
@@ -77,10 +77,10 @@ impl ArtifactStore {
         &self,
         nearby: &dyn NearbyCaches,
         claim: &FetchClaim<'_>,
-        wanted: Vec<Digest>,
+        missing_chunks: Vec<Digest>,
     ) -> Result<(), StoreError> {
-        let mut grants = nearby.locate(&wanted);
-        let mut far: HashSet<Digest> = wanted.iter().copied().collect();
+        let mut grants = nearby.locate(&missing_chunks);
+        let mut far: HashSet<Digest> = missing_chunks.iter().copied().collect();
         grants.retain(|grant| far.remove(&grant.chunk));
         // Neighbors that wait for these read them in the same order.
         let far = distinct(far.iter());
@@ -91,7 +91,7 @@ impl ArtifactStore {
         );
         fetched?;
         self.fetch_from_members(claim, &failed?)?;
-        nearby.announce(wanted);
+        nearby.announce(missing_chunks);
         Ok(())
     }
 
@@ -134,15 +134,15 @@ impl ArtifactStore {
     /// whenever they are read.
     pub(in crate::store) fn fetch(
         &self,
-        wanted: &[StoreObject],
+        objects: &[StoreObject],
     ) -> Result<Vec<(StoreObject, Bytes)>, StoreError> {
-        let (Some(upstream), Some(first)) = (self.upstream(), wanted.first()) else {
+        let (Some(upstream), Some(first)) = (self.upstream(), objects.first()) else {
             return Ok(Vec::new());
         };
-        let fetched = match upstream.fetch(wanted) {
+        let fetched = match upstream.fetch(objects) {
             Ok(fetched) => fetched,
             Err(err) => self
-                .read_former_folder(wanted)
+                .read_former_folder(objects)
                 .ok_or_else(|| StoreError::upstream("fetch", first, err))?,
         };
         for (object, file) in &fetched {
@@ -152,11 +152,11 @@ impl ArtifactStore {
     }
 
     /// No lease covers what a running task wrote to the folder and has not reported yet.
-    fn read_former_folder(&self, wanted: &[StoreObject]) -> Option<Vec<(StoreObject, Bytes)>> {
+    fn read_former_folder(&self, objects: &[StoreObject]) -> Option<Vec<(StoreObject, Bytes)>> {
         let placement = self.placement();
         let folder = placement.transfers.former.as_ref()?;
         let read = |object: &StoreObject| Some((*object, folder.file(*object).ok()??));
-        wanted.iter().map(read).collect()
+        objects.iter().map(read).collect()
     }
 
     fn keep(&self, object: StoreObject, file: &[u8]) -> Result<(), StoreError> {

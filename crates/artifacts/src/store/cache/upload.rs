@@ -49,12 +49,12 @@ impl ArtifactStore {
         }
         let shipment = Arc::new(Mutex::new(Shipment::default()));
         store.shipment = Some(Arc::clone(&shipment));
-        let done = work(&store);
-        if done.is_ok() {
+        let result = work(&store);
+        if result.is_ok() {
             let shipment = std::mem::take(&mut *locked(&shipment));
             store.ship(&shipment)?;
         }
-        Ok(done)
+        Ok(result)
     }
 
     /// The last step of a put into a cache.
@@ -98,9 +98,10 @@ impl ArtifactStore {
         let manifests: Vec<(StoreObject, Bytes)> = manifests
             .map(|(blob, manifest)| (StoreObject::Manifest(*blob), manifest.encode().into()))
             .collect();
-        let named = shipment.manifests.values();
-        let named = named.flat_map(|manifest| manifest.chunks().iter().flatten());
-        let chunks = distinct(named.chain(&shipment.loose));
+        let manifest_chunks = shipment.manifests.values();
+        let manifest_chunks =
+            manifest_chunks.flat_map(|manifest| manifest.chunks().iter().flatten());
+        let chunks = distinct(manifest_chunks.chain(&shipment.loose));
         let first = manifests.first().map(|(blob, _)| *blob);
         let Some(first) = first.or_else(|| chunks.first().copied().map(StoreObject::Chunk)) else {
             return Ok(());

@@ -302,11 +302,11 @@ fn flexible(set: &ExistingSet, fleet: &AzureInstances, plan: &mut AdoptionPlan) 
 
 /// Adds the blockers and warnings of a release.
 pub(super) fn release(set: &ExistingSet, plan: &mut AdoptionPlan) {
-    let Some(known) = ObservedSet::of(&set.body) else {
+    let Some(observed_set) = ObservedSet::of(&set.body) else {
         return;
     };
-    let fleet = &known.record.fleet;
-    if known.adopted_as().is_none() {
+    let fleet = &observed_set.record.fleet;
+    if observed_set.adopted_as().is_none() {
         return plan.block(format!(
             "fleet {fleet} created this set; only adopted sets can be released"
         ));
@@ -318,7 +318,7 @@ pub(super) fn release(set: &ExistingSet, plan: &mut AdoptionPlan) {
         let serves = addresses(set, instance)
             .iter()
             .any(|one| !pools(one).is_empty());
-        if !serves && !known.record.pools().is_empty() {
+        if !serves && !observed_set.record.pools().is_empty() {
             plan.warnings.push(format!(
                 "{} is drained and stays out of its pools.",
                 text(instance, "/name")

@@ -100,12 +100,12 @@ impl FlexibleSet<'_> {
 
     /// Takes the next step for the VMs that have waited longest.
     pub(in crate::fleet) async fn install_log_agents(&self, set: &ObservedSet) {
-        let Some(wanted) = WantedAgent::of(set) else {
+        let Some(desired_agent) = WantedAgent::of(set) else {
             return;
         };
         let mut steps = Vec::new();
-        for (machine, progress) in self.due_steps(set, wanted) {
-            steps.push(self.advance_log_agent(set, machine, wanted, progress));
+        for (machine, progress) in self.due_steps(set, desired_agent) {
+            steps.push(self.advance_log_agent(set, machine, desired_agent, progress));
         }
         join_all(steps).await;
     }
@@ -113,19 +113,21 @@ impl FlexibleSet<'_> {
     fn due_steps<'s>(
         &self,
         set: &'s ObservedSet,
-        wanted: WantedAgent<'_>,
+        desired_agent: WantedAgent<'_>,
     ) -> Vec<(&'s FleetMachine, Progress)> {
         let (work, now) = (&self.0.log_agents, self.0.clock.monotonic());
-        let mut open: Vec<&FleetMachine> =
-            set.newest().filter(|one| wanted.has_work(one)).collect();
+        let mut open: Vec<&FleetMachine> = set
+            .newest()
+            .filter(|one| desired_agent.has_work(one))
+            .collect();
         open.sort_by_cached_key(|one| {
-            work.get(&self.machine_id(one), wanted.rule)
+            work.get(&self.machine_id(one), desired_agent.rule)
                 .map(|progress| progress.next)
         });
         let due = open.into_iter().filter_map(|one| {
             Some((
                 one,
-                work.take_step(&self.machine_id(one), wanted.rule, now)?,
+                work.take_step(&self.machine_id(one), desired_agent.rule, now)?,
             ))
         });
         due.take(STEPS_MAX).collect()
@@ -135,13 +137,13 @@ impl FlexibleSet<'_> {
         &self,
         set: &ObservedSet,
         machine: &FleetMachine,
-        wanted: WantedAgent<'_>,
+        desired_agent: WantedAgent<'_>,
         mut progress: Progress,
     ) {
         let now = self.0.clock.monotonic();
         let waited = now.saturating_sub(progress.began);
         let result = match self
-            .log_agent_step(set, machine, wanted, &mut progress)
+            .log_agent_step(set, machine, desired_agent, &mut progress)
             .await
         {
             Ok(LogAgentState::Ready) => Some(READY.to_owned()),
@@ -158,7 +160,10 @@ impl FlexibleSet<'_> {
             }
         };
         if let Some(result) = result {
-            match self.record_log_result(set, machine, wanted, &result).await {
+            match self
+                .record_log_result(set, machine, desired_agent, &result)
+                .await
+            {
                 Ok(()) => progress.next = now + RETRY,
                 Err(error) => {
                     warn!(machine = %machine.name, error = %chain(&error), "Recording the log agent's state failed; will retry.");
@@ -174,10 +179,10 @@ impl FlexibleSet<'_> {
         &self,
         set: &ObservedSet,
         machine: &FleetMachine,
-        wanted: WantedAgent<'_>,
+        desired_agent: WantedAgent<'_>,
         result: &str,
     ) -> ProviderResult<()> {
-        let mut tag = format!("{} {result}", mark(wanted.rule));
+        let mut tag = format!("{} {result}", mark(desired_agent.rule));
         tag.truncate(tag.floor_char_boundary(TAG_MAX));
         if machine.interface_tag(RESULT_TAG) == Some(tag.as_str()) {
             return Ok(());
@@ -195,13 +200,13 @@ impl FlexibleSet<'_> {
         &self,
         set: &ObservedSet,
         machine: &FleetMachine,
-        wanted: WantedAgent<'_>,
+        desired_agent: WantedAgent<'_>,
         progress: &mut Progress,
     ) -> ProviderResult<LogAgentState> {
         let (inner, doing) = (self.0, "install the log agent");
         // First the association, so that the agent finds its rule when it starts.
         if !progress.associated {
-            let call = monitor::associate(&self.machine_id(machine), wanted.rule);
+            let call = monitor::associate(&self.machine_id(machine), desired_agent.rule);
             if let Err(problem) = inner.azure.send(&call, CALL).await {
                 let error = provider_error(doing, &problem);
                 return match is_lasting(&error) {
@@ -220,14 +225,14 @@ impl FlexibleSet<'_> {
             AgentStatus::Ready => LogAgentState::Ready,
             AgentStatus::Failed(problem) => LogAgentState::Failed(problem),
             AgentStatus::Absent if takes_extensions(&view) => {
-                let agent = extensions::log_agent(machine.os, wanted.identity);
+                let agent = extensions::log_agent(machine.os, desired_agent.identity);
                 let call = extensions::put(&inner.scope, &machine.name, &set.region, &agent);
                 let call = call.map_err(|problem| provider_error(doing, &problem))?;
-                let begun = inner
+                let begin_result = inner
                     .azure
                     .begin(&options::tagged(call, &user_tags(set)), CALL)
                     .await;
-                begun.map_err(|problem| provider_error(doing, &problem))?;
+                begin_result.map_err(|problem| provider_error(doing, &problem))?;
                 LogAgentState::Installing
             }
             // Without a VM agent, Azure would wait for the extension and then fail the whole VM.

@@ -103,7 +103,7 @@ impl InstanceRow {
             packed >>= bits;
             value
         };
-        let (made, mark) = (take(MARK_BITS), take(MARK_BITS));
+        let (creation_mark, mark) = (take(MARK_BITS), take(MARK_BITS));
         let replaced = u8::try_from(take(8)).unwrap_or(u8::MAX);
         let number = take(NUMBER_BITS).checked_sub(1);
         let way = match take(2) {
@@ -118,7 +118,7 @@ impl InstanceRow {
             out,
             way,
             mark,
-            made,
+            made: creation_mark,
         })
     }
 }
@@ -196,16 +196,21 @@ pub(super) fn etag(slot: u32, cell: &InstanceRow) -> String {
 }
 
 impl InstanceTable {
-    /// Parses the table. `ended` comes from the set's record.
-    pub(super) fn read(tags: &BTreeMap<String, String>, ended: &BTreeSet<String>) -> InstanceTable {
+    /// Parses the table. `ended_instances` comes from the set's record.
+    pub(super) fn read(
+        tags: &BTreeMap<String, String>,
+        ended_instances: &BTreeSet<String>,
+    ) -> InstanceTable {
         let text = |name: &str| tags.get(name).map(String::as_str).unwrap_or_default();
         let mut cells = BTreeMap::new();
         for first in (0..UNIFORM_MAX).step_by(CELLS_IN_TAG as usize) {
             let bytes = URL_SAFE_NO_PAD
                 .decode(text(&tag(first)))
                 .unwrap_or_default();
-            let found = (first..).zip(bytes.chunks(CELL_BYTES));
-            cells.extend(found.filter_map(|(slot, bytes)| Some((slot, InstanceRow::read(bytes)?))));
+            let slot_bytes = (first..).zip(bytes.chunks(CELL_BYTES));
+            cells.extend(
+                slot_bytes.filter_map(|(slot, bytes)| Some((slot, InstanceRow::read(bytes)?))),
+            );
         }
         InstanceTable {
             cells,
@@ -213,7 +218,7 @@ impl InstanceTable {
             leaving: split(text(LEAVING))
                 .filter_map(|number| number.parse().ok())
                 .collect(),
-            ended: ended.clone(),
+            ended: ended_instances.clone(),
         }
     }
 
@@ -221,17 +226,17 @@ impl InstanceTable {
     /// removed, because tag updates are merged.
     pub(super) fn write(&self, tags: &mut BTreeMap<String, String>) {
         let images = self.images.iter().map(encode_image);
-        let mut kept = String::new();
+        let mut image_list = String::new();
         for image in images {
-            if kept.len() + 1 + image.len() > TAG_MAX {
+            if image_list.len() + 1 + image.len() > TAG_MAX {
                 break;
             }
-            if !kept.is_empty() {
-                kept.push(';');
+            if !image_list.is_empty() {
+                image_list.push(';');
             }
-            kept.push_str(&image);
+            image_list.push_str(&image);
         }
-        tags.insert(IMAGES.to_owned(), kept);
+        tags.insert(IMAGES.to_owned(), image_list);
         let leaving: Vec<String> = self.leaving.iter().map(u32::to_string).collect();
         tags.insert(LEAVING.to_owned(), join_words(leaving.iter()));
         for first in (0..UNIFORM_MAX).step_by(CELLS_IN_TAG as usize) {
@@ -255,8 +260,9 @@ impl InstanceTable {
     /// transitions.
     pub(super) fn reconcile(&mut self, machines: &BTreeMap<u32, MachineStatus>) {
         self.leaving.retain(|number| machines.contains_key(number));
-        let taken: BTreeSet<u32> = self.cells.values().filter_map(|cell| cell.number).collect();
-        let free = |number: &&u32| !taken.contains(number) && !self.leaving.contains(number);
+        let used_numbers: BTreeSet<u32> =
+            self.cells.values().filter_map(|cell| cell.number).collect();
+        let free = |number: &&u32| !used_numbers.contains(number) && !self.leaving.contains(number);
         let free: Vec<u32> = machines.keys().filter(free).copied().collect();
         let waiting = self.cells.values_mut().filter(|cell| cell.number.is_none());
         let waiting: Vec<&mut InstanceRow> = waiting.collect();
@@ -316,12 +322,13 @@ impl<'m> TableDraft<'m> {
     /// How many more VMs Azure must create, after using unclaimed ones.
     pub(super) fn growth(&self) -> u32 {
         let table = &self.table;
-        let taken: BTreeSet<u32> = table
+        let used_numbers: BTreeSet<u32> = table
             .cells
             .values()
             .filter_map(|cell| cell.number)
             .collect();
-        let is_spare = |number: &&u32| !taken.contains(number) && !table.leaving.contains(number);
+        let is_spare =
+            |number: &&u32| !used_numbers.contains(number) && !table.leaving.contains(number);
         let spare = self.machines.keys().filter(is_spare).count();
         // VMs that are being created are not spare, whether or not they are visible yet.
         let waiting = table.cells.values().filter(|cell| cell.number.is_none());
@@ -388,7 +395,7 @@ impl<'m> TableDraft<'m> {
         &mut self,
         order: &RowRequest,
         image: &ImageRef,
-        held: bool,
+        is_held: bool,
     ) -> Result<(), RowRejection> {
         let slot = order.slot;
         if slot >= UNIFORM_MAX {
@@ -410,7 +417,7 @@ impl<'m> TableDraft<'m> {
         let cell = InstanceRow {
             number: None,
             replaced: 0,
-            out: held,
+            out: is_held,
             way: InstanceTransition::There,
             mark: order.mark,
             made: order.mark,
@@ -458,8 +465,8 @@ impl<'m> TableDraft<'m> {
     }
 }
 
-fn ended_entry(slot: u32, made: u32) -> String {
-    format!("{slot}:{made}")
+fn ended_entry(slot: u32, creation_mark: u32) -> String {
+    format!("{slot}:{creation_mark}")
 }
 
 fn tag(first: u32) -> String {

@@ -37,15 +37,15 @@ impl SetMember {
         addresses: &BTreeMap<String, IpAddr>,
         extensions: usize,
     ) -> Option<(u32, SetMember)> {
-        let mut seen = ListedInstance::of(element)?;
+        let mut instance = ListedInstance::of(element)?;
         let id = element.get("id")?.as_str()?.to_ascii_lowercase();
         let view = element.pointer("/properties/instanceView");
-        let awaits_agent = matches!(&*seen.provisioning, "Creating" | "Updating")
-            && seen.power == PowerState::Running
+        let awaits_agent = matches!(&*instance.provisioning, "Creating" | "Updating")
+            && instance.power == PowerState::Running
             && view.is_some_and(|view| awaits_only_agent(view, extensions));
         if awaits_agent {
             // Such a VM can serve, so only an upgrade waits for the operation.
-            "Succeeded".clone_into(&mut seen.provisioning);
+            "Succeeded".clone_into(&mut instance.provisioning);
         }
         let member = SetMember {
             agent: view.map_or(AgentStatus::Absent, AgentStatus::of),
@@ -53,7 +53,7 @@ impl SetMember {
             trouble: view.map(failure_message).unwrap_or_default(),
             network: InstanceNetwork::of(element),
             address: addresses.get(&id).copied(),
-            seen,
+            seen: instance,
         };
         Some((member.seen.id.parse().ok()?, member))
     }

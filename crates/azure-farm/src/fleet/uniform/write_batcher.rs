@@ -39,22 +39,22 @@ impl<T, R> WriteBatcher<T, R> {
         gathered: impl Future<Output = ()>,
         write: impl FnOnce(Vec<Asked<T, R>>) -> Written,
     ) -> Option<R> {
-        let (tell, mut told) = oneshot::channel();
+        let (tell, mut receiver) = oneshot::channel();
         self.waiting().push((what, tell));
         let _writing = self.writing.lock().await;
-        if let Some(answer) = poll_reply(&mut told) {
+        if let Some(answer) = poll_reply(&mut receiver) {
             return answer;
         }
         gathered.await;
         let together = mem::take(&mut *self.waiting());
         write(together).await;
-        poll_reply(&mut told).flatten()
+        poll_reply(&mut receiver).flatten()
     }
 }
 
 /// None while pending; otherwise the result, which is empty if the writer is gone.
-fn poll_reply<R>(told: &mut Receiver<R>) -> Option<Option<R>> {
-    match told.try_recv() {
+fn poll_reply<R>(receiver: &mut Receiver<R>) -> Option<Option<R>> {
+    match receiver.try_recv() {
         Ok(answer) => Some(Some(answer)),
         Err(oneshot::error::TryRecvError::Closed) => Some(None),
         Err(oneshot::error::TryRecvError::Empty) => None,

@@ -97,7 +97,7 @@ impl ModuleSettings {
     }
 
     fn add_options(&mut self, module: String, options: &[&str]) {
-        let known = self.options.entry(module).or_default();
-        known.extend(options.iter().flat_map(|option| [" ", *option]));
+        let module_options = self.options.entry(module).or_default();
+        module_options.extend(options.iter().flat_map(|option| [" ", *option]));
     }
 }

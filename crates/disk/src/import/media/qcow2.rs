@@ -81,8 +81,8 @@ impl<'a> Qcow2Header<'a> {
     fn open(source: &'a File) -> Result<Qcow2Header<'a>, MediaError> {
         let len = source.metadata().map_err(MediaError::Read)?.len();
         let mut header = [0; HEADER_BYTES];
-        let got = source.read_at(&mut header, 0).map_err(MediaError::Read)?;
-        if got < 72 {
+        let bytes_read = source.read_at(&mut header, 0).map_err(MediaError::Read)?;
+        if bytes_read < 72 {
             return Err(damaged("its header is truncated"));
         }
         let version = word(&header, 4);

@@ -104,11 +104,11 @@ fn dynamic(
     if !(SECTOR..=BLOCK_BYTES_MAX).contains(&block) || !block.is_power_of_two() {
         return Err(damaged("its blocks have an invalid size"));
     }
-    let wanted = size.div_ceil(block);
-    if entries < wanted || !inside(table_at, wanted * 4) {
+    let block_count = size.div_ceil(block);
+    if entries < block_count || !inside(table_at, block_count * 4) {
         return Err(damaged("its block table is too short"));
     }
-    let mut table = vec![0; usize::try_from(wanted * 4).unwrap_or(0)];
+    let mut table = vec![0; usize::try_from(block_count * 4).unwrap_or(0)];
     source
         .read_exact_at(&mut table, table_at)
         .map_err(MediaError::Read)?;

@@ -188,8 +188,8 @@ impl<'t> LvmSection<'t> {
     }
 
     fn list(&self, name: &str) -> Option<&[&'t str]> {
-        let found = self.values.iter().find(|(known, _)| *known == name);
-        found.map(|(_, values)| values.as_slice())
+        let entry = self.values.iter().find(|(known, _)| *known == name);
+        entry.map(|(_, values)| values.as_slice())
     }
 
     fn word(&self, name: &str) -> Option<&'t str> {

@@ -64,8 +64,8 @@ impl<'d> InstalledAgents<'d> {
             let fix = "add the step `packages: [cloud-init]`";
             return obstacle("/usr", "cloud-init is not installed", fix);
         };
-        if let Some(found) = program_obstacle(self.disk, program)? {
-            return Ok(Some(found));
+        if let Some(blocker) = program_obstacle(self.disk, program)? {
+            return Ok(Some(blocker));
         }
         let disabled = "cloud-init is disabled";
         if self.disk.has(CLOUD_DISABLED)? {
@@ -94,8 +94,8 @@ impl<'d> InstalledAgents<'d> {
             let reason = format!("cloud-init uses only the data sources [{list}], not Azure");
             return obstacle(&format!("/{path}"), reason, "datasource_list: [ Azure ]");
         }
-        if let Some(found) = self.units.mask("cloud-init.target")? {
-            return Ok(Some(found));
+        if let Some(blocker) = self.units.mask("cloud-init.target")? {
+            return Ok(Some(blocker));
         }
         // The local stage reports to Azure, and the network stage creates the user. Version 24.3
         // renamed the latter and moved the work of both into one process.
@@ -108,8 +108,8 @@ impl<'d> InstalledAgents<'d> {
             false => &["cloud-init-local.service", "cloud-init.service"],
         };
         for stage in stages {
-            if let Some(found) = self.units.start_obstacle(stage)? {
-                return Ok(Some(found));
+            if let Some(blocker) = self.units.start_obstacle(stage)? {
+                return Ok(Some(blocker));
             }
         }
         Ok(None)
@@ -121,8 +121,8 @@ impl<'d> InstalledAgents<'d> {
             let fix = "install waagent (walinuxagent on Ubuntu) in a step";
             return obstacle("/usr", "waagent is not installed", fix);
         };
-        if let Some(found) = program_obstacle(self.disk, program)? {
-            return Ok(Some(found));
+        if let Some(blocker) = program_obstacle(self.disk, program)? {
+            return Ok(Some(blocker));
         }
         if self.waagent_conf.is_none() {
             let fix = "keep the file that the package installs";
@@ -140,8 +140,8 @@ impl<'d> InstalledAgents<'d> {
 
     /// Why waagent does not provision a VM by itself.
     pub fn waagent_provisioning_obstacle(&self) -> StartVerdict {
-        if let Some(found) = self.waagent_obstacle()? {
-            return Ok(Some(found));
+        if let Some(blocker) = self.waagent_obstacle()? {
+            return Ok(Some(blocker));
         }
         let agent = self.waagent_setting("Provisioning.Agent");
         // With `auto`, waagent waits for an enabled cloud-init, whatever that one's data source is.

@@ -44,16 +44,16 @@ const LEFT: [(&str, &str); 8] = [
 /// # Errors
 /// The file system is damaged.
 pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     match disk.text(MACHINE_ID)? {
-        Some(id) if !matches!(id.trim(), "" | UNINITIALIZED) => found.push(LintFinding::error(
+        Some(id) if !matches!(id.trim(), "" | UNINITIALIZED) => findings.push(LintFinding::error(
             "machine-id",
             format!("/{MACHINE_ID}"),
             "every VM from this image would have the same machine ID, and therefore the same DHCP identity",
             "run `truncate -s 0 /etc/machine-id` in the last step",
         )),
         Some(_) => {}
-        None => found.push(LintFinding::warning(
+        None => findings.push(LintFinding::warning(
             "machine-id",
             format!("/{MACHINE_ID}"),
             "it is missing, so a VM with a read-only /etc gets a new machine ID at every boot",
@@ -66,7 +66,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
         && inode.kind == InodeKind::File
         && inode.size > 0
     {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "machine-id",
             format!("/{dbus}"),
             "it is a separate ID that every VM from this image would share",
@@ -75,7 +75,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
     }
     for name in disk.names(SSH)? {
         if name.starts_with("ssh_host_") && name.ends_with("_key") {
-            found.push(LintFinding::error(
+            findings.push(LintFinding::error(
                 "host-keys",
                 format!("/{SSH}/{name}"),
                 "every VM from this image would have the same host key, and anyone with the image has it too",
@@ -94,7 +94,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             } else {
                 "a password that is the same on every VM"
             };
-            found.push(LintFinding::error(
+            findings.push(LintFinding::error(
                 "passwords",
                 format!("/{SHADOW}"),
                 format!("{user} has {what}"),
@@ -109,7 +109,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             .text(&keys)?
             .is_some_and(|keys| !keys.trim().is_empty())
         {
-            found.push(LintFinding::warning(
+            findings.push(LintFinding::warning(
                 "leftovers",
                 format!("/{keys}"),
                 "anyone with this key can log in to every VM from this image",
@@ -119,7 +119,7 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
     }
     for (path, what) in LEFT {
         if disk.has(path)? {
-            found.push(LintFinding::warning(
+            findings.push(LintFinding::warning(
                 "leftovers",
                 format!("/{path}"),
                 what,
@@ -127,5 +127,5 @@ pub fn check(disk: &DiskReader) -> Result<Vec<LintFinding>, Ext4ReadError> {
             ));
         }
     }
-    Ok(found)
+    Ok(findings)
 }

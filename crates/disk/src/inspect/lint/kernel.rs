@@ -83,10 +83,10 @@ impl InstalledKernel {
             format!("boot/initramfs-{release}.img"),
             format!("boot/initrd-{release}"),
         ] {
-            if let Some(found) = disk.find(&path)?
-                && found.inode.kind == InodeKind::File
+            if let Some(entry) = disk.find(&path)?
+                && entry.inode.kind == InodeKind::File
             {
-                let bytes = found.system.read(&found.inode, BOOT_FILE_MAX)?;
+                let bytes = entry.system.read(&entry.inode, BOOT_FILE_MAX)?;
                 kernel.take_ram_disk(&bytes);
             }
         }

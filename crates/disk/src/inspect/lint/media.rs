@@ -16,11 +16,11 @@ const FIXED: u32 = 2;
 
 /// Checks everything outside the file systems.
 pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     let file = disk.path.as_str();
     match (disk.footer, way) {
-        (Some(footer), UploadMethod::AsIs) => found.extend(check_footer(disk, footer)),
-        (None, UploadMethod::AsIs) => found.push(LintFinding::error(
+        (Some(footer), UploadMethod::AsIs) => findings.extend(check_footer(disk, footer)),
+        (None, UploadMethod::AsIs) => findings.push(LintFinding::error(
             "vhd-fixed",
             file,
             "it has no VHD footer: Azure accepts only fixed VHDs",
@@ -29,7 +29,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         (_, UploadMethod::Exported) => {}
     }
     if !disk.len.is_multiple_of(ALIGNMENT) {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "size-aligned",
             file,
             format!(
@@ -43,7 +43,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         ));
     }
     if disk.len + 512 < UPLOAD_MIN {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "size-allowed",
             file,
             format!(
@@ -54,7 +54,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         ));
     }
     if disk.len > OS_DISK_MAX {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "size-allowed",
             file,
             format!(
@@ -65,7 +65,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         ));
     }
     match &disk.table {
-        PartitionTable::None { why } => found.push(LintFinding::error(
+        PartitionTable::None { why } => findings.push(LintFinding::error(
             "partition-table",
             "partition table",
             format!("none is readable: {why}"),
@@ -73,7 +73,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
         )),
         PartitionTable::Gpt {
             backup: Some(why), ..
-        } => found.push(LintFinding::warning(
+        } => findings.push(LintFinding::warning(
             "partition-table",
             "the GPT at the end of the disk",
             format!("it differs from the primary GPT: {why}"),
@@ -83,7 +83,7 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
     }
     for (place, partition) in disk.table.partitions().iter().enumerate() {
         if !partition.start.is_multiple_of(MIB) {
-            found.push(LintFinding::warning(
+            findings.push(LintFinding::warning(
                 "partition-aligned",
                 format!("partition {}", place + 1),
                 format!("it starts at byte {}, which is not aligned to 1 MiB: this doubles the writes on Azure disks", partition.start),
@@ -91,15 +91,15 @@ pub fn check(disk: &DiskReader, way: UploadMethod) -> Vec<LintFinding> {
             ));
         }
     }
-    found
+    findings
 }
 
 fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
     let place = "VHD footer";
     let fix = "export it again: oast image export NAME --format vhd, or qemu-img convert -O vpc -o subformat=fixed,force_size";
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     if !footer.sound {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "vhd-fixed",
             place,
             "its checksum is wrong",
@@ -112,7 +112,7 @@ fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
             4 => "differencing",
             _ => "unknown",
         };
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "vhd-fixed",
             place,
             format!("it declares a {what} disk: Azure accepts only fixed VHDs"),
@@ -120,7 +120,7 @@ fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
         ));
     }
     if footer.size != disk.len {
-        found.push(LintFinding::error(
+        findings.push(LintFinding::error(
             "vhd-fixed",
             place,
             format!(
@@ -130,5 +130,5 @@ fn check_footer(disk: &DiskReader, footer: VhdFooter) -> Vec<LintFinding> {
             fix,
         ));
     }
-    found
+    findings
 }

@@ -124,8 +124,8 @@ impl<'d> InstalledUnits<'d> {
     /// Why the unit does not start at boot.
     pub fn start_obstacle(&self, unit: &str) -> StartVerdict {
         let enable = format!("add the step `systemd: {{ enable: [{unit}] }}`");
-        if let Some(found) = self.mask(unit)? {
-            return Ok(Some(found));
+        if let Some(blocker) = self.mask(unit)? {
+            return Ok(Some(blocker));
         }
         let Some(text) = self.text(unit)? else {
             return match self.is_in_runlevel(unit)? {
@@ -150,9 +150,9 @@ impl<'d> InstalledUnits<'d> {
             .flatten()
             .flat_map(|list| list.split_whitespace())
         {
-            if let Some(found) = self.mask(other)? {
+            if let Some(blocker) = self.mask(other)? {
                 let reason = format!("{unit} requires {other}, which is masked");
-                return Ok(Some(StartObstacle { reason, ..found }));
+                return Ok(Some(StartObstacle { reason, ..blocker }));
             }
         }
         self.command_obstacle(unit, &text)
@@ -216,8 +216,8 @@ impl<'d> InstalledUnits<'d> {
             return obstacle(unit, reason, "remove the drop-in that replaces it");
         }
         for program in programs.iter().filter(|path| path.starts_with('/')) {
-            if let Some(found) = program_obstacle(self.disk, program)? {
-                return Ok(Some(found));
+            if let Some(blocker) = program_obstacle(self.disk, program)? {
+                return Ok(Some(blocker));
             }
         }
         Ok(None)
@@ -264,9 +264,9 @@ impl<'d> InstalledUnits<'d> {
 
     /// Whether a chain of unmasked units leads to the unit from a target that is reached.
     fn is_wanted(&self, unit: &str) -> Result<bool, Ext4ReadError> {
-        let (mut open, mut seen) = (vec![unit], BTreeSet::new());
+        let (mut open, mut visited) = (vec![unit], BTreeSet::new());
         while let Some(unit) = open.pop() {
-            if !seen.insert(unit) || self.mask(unit)?.is_some() {
+            if !visited.insert(unit) || self.mask(unit)?.is_some() {
                 continue;
             }
             if TARGETS.contains(&unit) {
@@ -304,14 +304,14 @@ pub fn is_masked(disk: &DiskReader, path: &str) -> Result<bool, Ext4ReadError> {
 pub fn program_obstacle(disk: &DiskReader, path: &str) -> StartVerdict {
     /// A longer file is not read to find an interpreter.
     const SCRIPT_MAX: u64 = 1 << 20;
-    let Some(found) = disk.find(path)? else {
+    let Some(entry) = disk.find(path)? else {
         return obstacle(path, format!("{path} is missing"), "install it in a step");
     };
-    if found.inode.mode & 0o111 == 0 {
+    if entry.inode.mode & 0o111 == 0 {
         let reason = format!("{path} is not executable");
         return obstacle(path, reason, format!("run `chmod +x {path}` in a step"));
     }
-    if found.inode.size > SCRIPT_MAX {
+    if entry.inode.size > SCRIPT_MAX {
         return Ok(None);
     }
     let text = disk.text(path)?.unwrap_or_default();
@@ -336,13 +336,13 @@ pub fn program_obstacle(disk: &DiskReader, path: &str) -> StartVerdict {
 
 /// The values of a list setting. An empty assignment clears the list.
 fn values<'t>(text: &'t str, key: &str) -> Vec<&'t str> {
-    let mut found = Vec::new();
+    let mut values = Vec::new();
     for (name, value) in text.lines().filter_map(|line| line.split_once('=')) {
         match value.trim() {
             _ if name.trim() != key => {}
-            "" => found.clear(),
-            value => found.push(value),
+            "" => values.clear(),
+            value => values.push(value),
         }
     }
-    found
+    values
 }

@@ -37,8 +37,8 @@ impl Ledger {
     }
 
     /// Of a new resource, only the members are named.
-    fn resource_details(&self, wanted: &Resource) -> Vec<String> {
-        match wanted {
+    fn resource_details(&self, desired_resource: &Resource) -> Vec<String> {
+        match desired_resource {
             Resource::Team(spec) => {
                 let before = self.teams.get(&spec.name).map(|team| &team.spec);
                 let members = before.map_or(&[][..], |team| team.members.as_slice());
@@ -156,12 +156,16 @@ fn shown(value: Option<&String>) -> String {
     let Some(value) = value else {
         return "none".to_owned();
     };
-    let kept = &value[..value.floor_char_boundary(VALUE_MAX)];
-    let rest = if kept.len() < value.len() { "..." } else { "" };
-    let kept = kept.replace(|c: char| c.is_ascii_control(), " ");
-    match kept.is_empty() || kept.contains([' ', ';', '"']) {
-        true => format!("\"{}{rest}\"", kept.replace('"', "'")),
-        false => format!("{kept}{rest}"),
+    let prefix = &value[..value.floor_char_boundary(VALUE_MAX)];
+    let rest = if prefix.len() < value.len() {
+        "..."
+    } else {
+        ""
+    };
+    let prefix = prefix.replace(|c: char| c.is_ascii_control(), " ");
+    match prefix.is_empty() || prefix.contains([' ', ';', '"']) {
+        true => format!("\"{}{rest}\"", prefix.replace('"', "'")),
+        false => format!("{prefix}{rest}"),
     }
 }
 

@@ -88,16 +88,17 @@ pub struct RunningVersions {
 
 impl RunningVersions {
     /// Adds a fleet's latest observation; `None` if there is no current one.
-    pub fn add(&mut self, fleet: &FleetName, seen: Option<&ObservedFleet>) {
-        let Some(seen) = seen.filter(|seen| seen.error.is_none()) else {
+    pub fn add(&mut self, fleet: &FleetName, observation: Option<&ObservedFleet>) {
+        let Some(observation) = observation.filter(|observation| observation.error.is_none())
+        else {
             self.unobserved.insert(fleet.clone());
             return;
         };
-        for version in seen.instances.iter().flat_map(|one| &one.version) {
+        for version in observation.instances.iter().flat_map(|one| &one.version) {
             let reason = KeepReason::Running(fleet.clone());
             self.versions.insert((version.clone(), reason));
         }
-        for version in &seen.other_versions {
+        for version in &observation.other_versions {
             let reason = KeepReason::ScaleSet(fleet.clone());
             self.versions.insert((version.clone(), reason));
         }
@@ -241,8 +242,8 @@ impl Ledger {
         // A fleet has no instances before its first rollout.
         if is_unobserved && (fleet.last.is_some() || fleet.active.is_some()) {
             let well = fleet.well.iter().map(|well| &well.version);
-            let known = current.chain(well).chain(&fleet.barred);
-            let images = known.map(|version| &version.image);
+            let fleet_versions = current.chain(well).chain(&fleet.barred);
+            let images = fleet_versions.map(|version| &version.image);
             for image in images.chain([&fleet.spec.channel.image]) {
                 let reason = KeepReason::Unobserved(name());
                 reasons.images.insert(image.clone(), reason);
@@ -302,8 +303,8 @@ impl Ledger {
     /// Keeps the bases of kept versions, so that they can be revoked. A chain ends where it reaches an
     /// image for the second time; otherwise an image that builds on itself would keep everything.
     fn keep_bases(&self, reasons: &mut KeepReasons, team: &TeamName) {
-        let kept: Vec<VersionRef> = reasons.versions.keys().cloned().collect();
-        for version in kept {
+        let kept_versions: Vec<VersionRef> = reasons.versions.keys().cloned().collect();
+        for version in kept_versions {
             let mut images = BTreeSet::new();
             let mut child = version;
             while images.insert(child.image.clone()) {

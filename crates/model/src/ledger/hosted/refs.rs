@@ -60,9 +60,9 @@ pub(super) fn check_name(name: &str) -> Result<(), CommandRejection> {
     if name.starts_with("refs/") && is_word && name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
-    let shown: String = name.chars().take(80).collect();
+    let short_name: String = name.chars().take(80).collect();
     Err(CommandRejection::Forbidden(format!(
-        "the ref {shown:?} cannot be kept: a name starts with refs/ and has at most {NAME_BYTES_MAX} bytes"
+        "the ref {short_name:?} cannot be kept: a name starts with refs/ and has at most {NAME_BYTES_MAX} bytes"
     )))
 }
 

@@ -159,12 +159,14 @@ pub(super) fn run_finished(ledger: &mut Ledger, cx: &ApplyContext, run: &Run) {
     let head = ledger.refs.get(&(name.clone(), branch.to_owned()));
     let is_head = head.map(|head| head.commit.as_str()) == run.origin.commit();
     let (topic, cause) = (NoticeTopic::Branch(name.clone()), run.id.0.as_u64());
-    let known = ledger.topics.get(&topic);
+    let topic_state = ledger.topics.get(&topic);
     // The retry of an old commit, or a run that a newer one has overtaken, is not the branch's result.
-    if !(is_head || run.is_push()) || known.is_some_and(|known| known.cause > cause) {
+    if !(is_head || run.is_push())
+        || topic_state.is_some_and(|topic_state| topic_state.cause > cause)
+    {
         return;
     }
-    let was_broken = known.is_some_and(|known| known.is_active);
+    let was_broken = topic_state.is_some_and(|topic_state| topic_state.is_active);
     let state = TopicState {
         team: run.team.clone(),
         is_active: is_broken,
@@ -240,13 +242,13 @@ fn set_condition(
     notice: Option<TeamNotice>,
 ) {
     let Some(notice) = notice else {
-        if let Some(ended) = ledger.topics.remove(&topic) {
-            resolve(ledger, cx, &ended.team, &topic);
+        if let Some(ended_topic) = ledger.topics.remove(&topic) {
+            resolve(ledger, cx, &ended_topic.team, &topic);
         }
         return;
     };
-    let known = ledger.topics.get(&topic);
-    if known.is_none_or(|known| known.cause != cause) {
+    let topic_state = ledger.topics.get(&topic);
+    if topic_state.is_none_or(|topic_state| topic_state.cause != cause) {
         announce(ledger, cx, &topic, &notice);
         let state = TopicState {
             team: notice.team,

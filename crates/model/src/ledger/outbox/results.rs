@@ -163,8 +163,10 @@ fn update_destination(record: &mut DestinationRecord, outcome: DeliveryOutcome, 
             }
         }
         DeliveryOutcome::Failed { failure, message } => {
-            let known = record.problem.as_ref();
-            let count = known.map_or(0, |known| known.count).saturating_add(1);
+            let previous_problem = record.problem.as_ref();
+            let count = previous_problem
+                .map_or(0, |previous_problem| previous_problem.count)
+                .saturating_add(1);
             let backoff = Duration::from_secs(1 << (count - 1).min(6)).min(BACKOFF_MAX);
             let wait = match failure {
                 DeliveryFailure::Throttled(ms) => {
@@ -176,7 +178,7 @@ fn update_destination(record: &mut DestinationRecord, outcome: DeliveryOutcome, 
             record.problem = Some(DeliveryProblem {
                 failure,
                 message: super::message::bounded(&message),
-                since: known.map_or(now, |known| known.since),
+                since: previous_problem.map_or(now, |previous_problem| previous_problem.since),
                 count,
             });
             record.not_before = record.not_before.max(now + wait);

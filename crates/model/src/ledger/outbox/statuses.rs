@@ -74,9 +74,11 @@ fn context_of(spec: &RepositorySpec, settings: &StatusSettings, origin: &RunOrig
 }
 
 fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report: &ReportedRun) {
-    let known = ledger.outbox.get(key);
-    let mut open_runs = known.map(|it| it.open_runs.clone()).unwrap_or_default();
-    let mut finished = known.and_then(|it| it.finished.clone());
+    let outbox_entry = ledger.outbox.get(key);
+    let mut open_runs = outbox_entry
+        .map(|it| it.open_runs.clone())
+        .unwrap_or_default();
+    let mut finished = outbox_entry.and_then(|it| it.finished.clone());
     if matches!(report.state, ReportedState::Ended(_)) {
         open_runs.remove(&report.run);
         if finished.as_ref().is_none_or(|it| rank(it) < rank(report)) {
@@ -88,11 +90,11 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
     let newest = open_runs.iter().rev().find_map(|id| ledger.runs.get(id));
     let open = newest.map(|run| Box::new(report_of(ledger, run, &[], false)));
     let candidates = open.into_iter().chain(finished.clone());
-    let Some(shown) = candidates.max_by_key(|it| rank(it)) else {
+    let Some(best_candidate) = candidates.max_by_key(|it| rank(it)) else {
         return;
     };
-    let message = OutboxMessage::Run(shown);
-    let is_unchanged = known.is_some_and(|it| {
+    let message = OutboxMessage::Run(best_candidate);
+    let is_unchanged = outbox_entry.is_some_and(|it| {
         it.message == message && it.open_runs == open_runs && it.finished == finished
     });
     if !is_unchanged {
@@ -239,8 +241,8 @@ pub(super) fn rollout_changed(ledger: &mut Ledger, cx: &ApplyContext, rollout: &
         commit,
         standing: standing_of(rollout),
     }));
-    let known = ledger.outbox.get(&key);
-    if known.is_none_or(|entry| entry.message != message) {
+    let outbox_entry = ledger.outbox.get(&key);
+    if outbox_entry.is_none_or(|entry| entry.message != message) {
         ledger.put_message(cx, &key, message);
     }
 }

@@ -47,14 +47,14 @@ fn settings(policy: &FleetPolicy) -> BTreeMap<String, String> {
     let after = policy.after.as_ref().map(PrecedingFleet::describe);
     let sources = policy.sources.as_ref().map(AcceptedSources::describe);
     let on_failure = Some(policy.on_failure.as_str().to_owned());
-    let named = [
+    let fields = [
         ("after", after),
         ("sources", sources),
         ("onFailure", on_failure),
     ];
-    let named = named.into_iter();
-    let named = named.filter_map(|(key, value)| Some((key.to_owned(), value?)));
-    let mut settings: BTreeMap<String, String> = named.collect();
+    let fields = fields.into_iter();
+    let fields = fields.filter_map(|(key, value)| Some((key.to_owned(), value?)));
+    let mut settings: BTreeMap<String, String> = fields.collect();
     flatten("strategy", &stored(&policy.strategy), &mut settings);
     settings
 }

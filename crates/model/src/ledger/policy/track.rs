@@ -40,8 +40,8 @@ enum VersionResult {
 
 impl FleetTrackRecord {
     fn result_of(&self, version: &VersionRef) -> Option<VersionResult> {
-        let found = self.results.iter().find(|(known, _)| known == version);
-        found.map(|(_, result)| *result)
+        let entry = self.results.iter().find(|(known, _)| known == version);
+        entry.map(|(_, result)| *result)
     }
 
     /// Whether it has a result for this version.

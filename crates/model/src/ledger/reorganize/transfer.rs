@@ -19,7 +19,7 @@ pub(super) fn apply(ledger: &mut Ledger, cx: &ApplyContext, selection: &MoveSele
     move_repositories(ledger, selection);
     move_secrets(ledger, selection);
     // The new team is told what is wrong already.
-    let told = ledger.topics.keys().filter(|topic| match topic {
+    let topics = ledger.topics.keys().filter(|topic| match topic {
         NoticeTopic::Pause(key) | NoticeTopic::Rollback(key) | NoticeTopic::Revocation(key) => {
             selection.fleets.contains(key)
         }
@@ -28,7 +28,7 @@ pub(super) fn apply(ledger: &mut Ledger, cx: &ApplyContext, selection: &MoveSele
         }
         NoticeTopic::Approval(_) => false,
     });
-    for topic in told.cloned().collect::<Vec<_>>() {
+    for topic in topics.cloned().collect::<Vec<_>>() {
         ledger.topics.remove(&topic);
     }
     for (kind, key) in selection.objects() {

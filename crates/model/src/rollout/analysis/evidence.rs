@@ -129,17 +129,17 @@ impl CanaryEvidence {
         &mut self,
         gate: &CompareGate,
         now: Duration,
-        (seen, increases): (&ObservedFleet, &FigureIncreases),
+        (observation, increases): (&ObservedFleet, &FigureIncreases),
         batch: &[InstanceName],
         is_old: impl Fn(&InstanceView) -> bool,
     ) {
         let new: Vec<&InstanceFigures> =
             batch.iter().filter_map(|one| increases.get(one)).collect();
-        let old = seen.instances.iter();
+        let old = observation.instances.iter();
         let old = old.filter(|view| view.available() && is_old(view));
         let old: Vec<&InstanceFigures> = old.filter_map(|view| increases.get(&view.name)).collect();
         self.sizes = [new.len(), old.len()];
-        self.note_gaps(seen, increases, batch);
+        self.note_gaps(observation, increases, batch);
         self.is_scraped = new.iter().all(|one| one.requests.is_some());
         let start = self.elapsed;
         let step = now.saturating_sub(self.last_call.replace(now).unwrap_or(now));
@@ -168,7 +168,7 @@ impl CanaryEvidence {
         }
         if is_first {
             // A killed child process does not restart its service, so nothing else has noticed it.
-            let views = seen
+            let views = observation
                 .instances
                 .iter()
                 .filter(|one| batch.contains(&one.name));
@@ -188,14 +188,14 @@ impl CanaryEvidence {
 
     fn note_gaps(
         &mut self,
-        seen: &ObservedFleet,
+        observation: &ObservedFleet,
         increases: &FigureIncreases,
         batch: &[InstanceName],
     ) {
         let tolerated = batch.len() / SILENT_ONE_IN;
         let mut silent = batch.iter().filter(|name| !increases.contains_key(*name));
         self.silence = silent.nth(tolerated).map(|name| {
-            let why = match seen.instance(name).map(|view| view.guest.as_ref()) {
+            let why = match observation.instance(name).map(|view| view.guest.as_ref()) {
                 Some(None) => "its image has no `app` services, or it is not running",
                 Some(Some(guest)) => guest
                     .unreachable
@@ -208,7 +208,10 @@ impl CanaryEvidence {
         let mut unread = batch.iter().filter_map(|name| {
             // A standby instance may have stopped the service that has the endpoint.
             let error = increases.get(name)?.scrape_error.as_ref()?;
-            seen.instance(name)?.in_rotation.then_some((name, error))
+            observation
+                .instance(name)?
+                .in_rotation
+                .then_some((name, error))
         });
         self.scrape_error = unread
             .nth(tolerated)

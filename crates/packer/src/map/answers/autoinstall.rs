@@ -28,12 +28,12 @@ const IDLE: [&str; 12] = [
 /// Reads `user-data` with `autoinstall:`.
 pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
     let mut answers = InstallerAnswers::default();
-    let told = document.and_then(|document| document.get("autoinstall"));
-    let Some(YamlValue::Map(entries)) = told.map(|told| &told.value) else {
-        match told {
-            Some(told) => {
-                let message = format!("`autoinstall` must be a map, found {}", told.kind());
-                answers.error_at(told, message, "indent its contents");
+    let autoinstall = document.and_then(|document| document.get("autoinstall"));
+    let Some(YamlValue::Map(entries)) = autoinstall.map(|autoinstall| &autoinstall.value) else {
+        match autoinstall {
+            Some(autoinstall) => {
+                let message = format!("`autoinstall` must be a map, found {}", autoinstall.kind());
+                answers.error_at(autoinstall, message, "indent its contents");
             }
             None => answers.refuse("it has no `autoinstall`, so the installer prompts for input"),
         }
@@ -115,7 +115,7 @@ pub(in crate::map) fn read(document: Option<&YamlNode>) -> InstallerAnswers {
         let others: Vec<String> = names.filter(|name| name != "autoinstall").collect();
         answers.note_ignored("they are outside `autoinstall`", &others);
     }
-    if let Some(first) = told.and_then(|told| told.get("user-data")) {
+    if let Some(first) = autoinstall.and_then(|autoinstall| autoinstall.get("user-data")) {
         cloud::read(first, &mut answers);
     }
     answers
@@ -138,12 +138,12 @@ fn kernel(node: &YamlNode, answers: &mut InstallerAnswers) {
 }
 
 fn identity(node: &YamlNode, answers: &mut InstallerAnswers) {
-    let written = |name: &str| node.get(name).and_then(YamlNode::scalar);
+    let field_text = |name: &str| node.get(name).and_then(YamlNode::scalar);
     let text = |name: &str| {
-        let text = written(name).filter(|text| !has_placeholder(text));
+        let text = field_text(name).filter(|text| !has_placeholder(text));
         text.map(str::to_owned)
     };
-    if written("username").is_none() {
+    if field_text("username").is_none() {
         let message = "`identity` has no `username`, so the installer stops";
         return answers.error_at(node, message, "write `username: web`");
     }

@@ -92,13 +92,13 @@ pub(in crate::map) fn kind(text: &str) -> UserDataKind {
 }
 
 /// Reads a cloud-config map into `answers`.
-pub(in crate::map) fn read(told: &YamlNode, answers: &mut InstallerAnswers) {
-    let YamlValue::Map(entries) = &told.value else {
+pub(in crate::map) fn read(config: &YamlNode, answers: &mut InstallerAnswers) {
+    let YamlValue::Map(entries) = &config.value else {
         let message = format!(
             "cloud-init expects keys and values here, found {}",
-            told.kind()
+            config.kind()
         );
-        answers.error_at(told, message, "write it as `packages: [nginx]`");
+        answers.error_at(config, message, "write it as `packages: [nginx]`");
         return;
     };
     let mut ignored = Vec::new();
@@ -204,15 +204,15 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     };
     // Both spellings are common.
     let entries = entries.iter();
-    let told: BTreeMap<String, &YamlNode> = entries
+    let fields: BTreeMap<String, &YamlNode> = entries
         .map(|(key, node)| (key.text.replace('-', "_"), node))
         .collect();
     let text = |name: &str| {
-        let text = told.get(name)?.scalar()?;
+        let text = fields.get(name)?.scalar()?;
         (!has_placeholder(text)).then(|| text.to_owned())
     };
-    let list = |name: &str| told.get(name).map_or_else(Vec::new, |node| texts(node));
-    if !told.contains_key("name") {
+    let list = |name: &str| fields.get(name).map_or_else(Vec::new, |node| texts(node));
+    if !fields.contains_key("name") {
         return answers.error_at(node, "this user has no `name`", "write `name: web`");
     }
     let Some(name) = text("name") else {
@@ -225,7 +225,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
         return answers.warn_with_hint(node, message, ELSEWHERE);
     }
     let has_other_shell = text("shell").is_some_and(|shell| shell != "/bin/bash");
-    for (key, value) in &told {
+    for (key, value) in &fields {
         let key = key.as_str();
         if !keys::CLOUD_USER.has(key) {
             answers.reject_unknown(keys::CLOUD_USER, key, value.place);
@@ -238,7 +238,7 @@ fn read_user(node: &YamlNode, answers: &mut InstallerAnswers) {
     let plain = text("plain_text_passwd").map(AccountPassword::Plain);
     // An account is locked by default, whatever password it has.
     let is_open_to_passwords =
-        told.get("lock_passwd").and_then(|node| yaml_bool(node)) == Some(false);
+        fields.get("lock_passwd").and_then(|node| yaml_bool(node)) == Some(false);
     let groups = list("groups").join(",");
     let groups = groups.split(',').map(str::trim);
     let groups = groups.filter(|group| !group.is_empty());

@@ -119,8 +119,8 @@ impl InstallerAnswers {
 
     /// Warns about the unknown keys of a section of `autoinstall`.
     pub(super) fn warn_about_unknown(&mut self, section: &str, node: &YamlNode) {
-        let known = SECTIONS.iter().find(|(name, _)| *name == section);
-        let (Some((_, keys)), YamlValue::Map(entries)) = (known, &node.value) else {
+        let known_section = SECTIONS.iter().find(|(name, _)| *name == section);
+        let (Some((_, keys)), YamlValue::Map(entries)) = (known_section, &node.value) else {
             return;
         };
         let unknown = entries.iter().filter(|(key, _)| !keys.has(&key.text));

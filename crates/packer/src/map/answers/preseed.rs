@@ -153,9 +153,9 @@ pub(in crate::map) fn read(text: &str, typed: &[String]) -> InstallerAnswers {
                     group.map_or_else(|| question.to_owned(), |(group, _)| format!("{group}/*")),
                 );
             }
-            let known = answers.remarks.len();
+            let remark_count = answers.remarks.len();
             answer(&mut answers, &mut accounts, (owner, question, value));
-            for remark in &mut answers.remarks[known..] {
+            for remark in &mut answers.remarks[remark_count..] {
                 remark.place = Some(line_span(text, *number));
             }
         } else {
@@ -217,12 +217,12 @@ fn answer(
     (owner, question, value): (&str, &str, &str),
 ) {
     let text = || value.to_owned();
-    let known = || Some(text()).filter(|text| !text.is_empty() && !has_placeholder(text));
+    let known_text = || Some(text()).filter(|text| !text.is_empty() && !has_placeholder(text));
     let names = || value.split(|c: char| c == ',' || c.is_whitespace());
     let names = || names().filter(|name| !name.is_empty()).map(str::to_owned);
     match question {
         "debian-installer/locale" => answers.locale = locale(value),
-        "time/zone" => answers.zone = known(),
+        "time/zone" => answers.zone = known_text(),
         "tasksel/first" => answers.tasks = names().filter(|task| task != "none").collect(),
         // If a question is answered twice, the installer uses the last answer.
         "pkgsel/include" => answers.packages = names().collect(),
@@ -234,13 +234,13 @@ fn answer(
         "passwd/username" => accounts.user.name = text(),
         "passwd/user-fullname" => accounts.user.full_name = text(),
         "passwd/user-default-groups" => accounts.user.groups = names().collect(),
-        "passwd/user-password" => accounts.user.password = known().map(AccountPassword::Plain),
+        "passwd/user-password" => accounts.user.password = known_text().map(AccountPassword::Plain),
         "passwd/user-password-crypted" => {
-            accounts.user.password = known().map(AccountPassword::Hashed)
+            accounts.user.password = known_text().map(AccountPassword::Hashed)
         }
         "passwd/root-login" => accounts.is_root_closed = value == "false",
-        "passwd/root-password" => accounts.root = known().map(AccountPassword::Plain),
-        "passwd/root-password-crypted" => accounts.root = known().map(AccountPassword::Hashed),
+        "passwd/root-password" => accounts.root = known_text().map(AccountPassword::Plain),
+        "passwd/root-password-crypted" => accounts.root = known_text().map(AccountPassword::Hashed),
         "partman-auto/method" if value == "crypto" => {
             answers.refuse("the disk would be encrypted (`partman-auto/method`)");
         }

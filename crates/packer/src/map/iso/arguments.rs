@@ -46,8 +46,8 @@ const UEFI: [&str; 3] = ["OVMF", "edk2", "pflash"];
 const SATA: [&str; 5] = ["ide-hd", "scsi-hd", "if=ide", "if=scsi", "if=sata"];
 
 /// Each argument with its value.
-fn qemu_arguments(told: &BlockSettings) -> Vec<(String, String)> {
-    let Some(HclValue::List(lines)) = told.get("qemuargs").map(|setting| &setting.value) else {
+fn qemu_arguments(settings: &BlockSettings) -> Vec<(String, String)> {
+    let Some(HclValue::List(lines)) = settings.get("qemuargs").map(|setting| &setting.value) else {
         return Vec::new();
     };
     let words = |line: &HclValue| match line {
@@ -63,18 +63,21 @@ fn qemu_arguments(told: &BlockSettings) -> Vec<(String, String)> {
 }
 
 /// Rejects arguments that a worker's VM does not support.
-pub(super) fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> MapResult<()> {
-    let span = told
+pub(super) fn check_supported(
+    mapper: &mut BuildMapper<'_>,
+    settings: &BlockSettings,
+) -> MapResult<()> {
+    let span = settings
         .get("qemuargs")
-        .map_or(told.span, |setting| setting.span);
-    let folder = mapper.text(told, "output_directory")?;
-    let name = mapper.text(told, "vm_name")?;
+        .map_or(settings.span, |setting| setting.span);
+    let folder = mapper.text(settings, "output_directory")?;
+    let name = mapper.text(settings, "vm_name")?;
     let disk = format!(
         "{}/{}",
         folder.unwrap_or_else(|| format!("output-{}", mapper.name)),
         name.unwrap_or_else(|| format!("packer-{}", mapper.name)),
     );
-    for (argument, value) in qemu_arguments(told) {
+    for (argument, value) in qemu_arguments(settings) {
         let Some(plain) = argument.strip_prefix('-') else {
             continue;
         };
@@ -96,21 +99,21 @@ pub(super) fn check_supported(mapper: &mut BuildMapper<'_>, told: &BlockSettings
     Ok(())
 }
 
-fn mentions_any(told: &BlockSettings, marks: &[&str]) -> bool {
-    let values = qemu_arguments(told).into_iter();
+fn mentions_any(settings: &BlockSettings, marks: &[&str]) -> bool {
+    let values = qemu_arguments(settings).into_iter();
     let mut texts = values.flat_map(|(name, value)| [name, value]);
     texts.any(|text| marks.iter().any(|mark| text.contains(mark)))
 }
 
-pub(super) fn firmware(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> VmFirmware {
-    let firmware = told
+pub(super) fn firmware(mapper: &mut BuildMapper<'_>, settings: &BlockSettings) -> VmFirmware {
+    let firmware = settings
         .get("firmware")
         .and_then(|setting| setting.value.to_text());
     let firmware = firmware.unwrap_or_default();
-    let is_uefi = mapper.is_true(told, "efi_boot")
-        || told.get("efi_firmware_code").is_some()
+    let is_uefi = mapper.is_true(settings, "efi_boot")
+        || settings.get("efi_firmware_code").is_some()
         || UEFI.iter().any(|mark| firmware.contains(mark))
-        || mentions_any(told, &UEFI);
+        || mentions_any(settings, &UEFI);
     match is_uefi {
         true => VmFirmware::Uefi,
         false => VmFirmware::Bios,
@@ -120,11 +123,11 @@ pub(super) fn firmware(mapper: &mut BuildMapper<'_>, told: &BlockSettings) -> Vm
 /// The disk interface, which determines the disk's name in the installer's answers.
 pub(super) fn drive(
     mapper: &mut BuildMapper<'_>,
-    told: &BlockSettings,
+    settings: &BlockSettings,
 ) -> MapResult<DriveInterface> {
-    let wanted = mapper.text(told, "disk_interface")?.unwrap_or_default();
-    let is_sata = ["ide", "sata", "scsi", "virtio-scsi"].contains(&wanted.as_str());
-    Ok(match is_sata || mentions_any(told, &SATA) {
+    let interface = mapper.text(settings, "disk_interface")?.unwrap_or_default();
+    let is_sata = ["ide", "sata", "scsi", "virtio-scsi"].contains(&interface.as_str());
+    Ok(match is_sata || mentions_any(settings, &SATA) {
         true => DriveInterface::Sata,
         false => DriveInterface::Virtio,
     })

@@ -201,11 +201,11 @@ pub fn make_snapshot<V: StateView>(
         ..header
     };
     let log_index = header.mark.position.index;
-    let made = snapshot_store
+    let snapshot_result = snapshot_store
         .write(header, view.records())
         .map_err(|error| chain(&error))
         .and_then(|file| sync().map(|()| file).map_err(|error| chain(&error)));
-    match made {
+    match snapshot_result {
         Ok(file) => {
             tracing::info!(log_index, bytes = file.length, "Created a snapshot.");
             Some(file)

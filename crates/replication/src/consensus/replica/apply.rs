@@ -210,11 +210,11 @@ impl<M: StateMachine, R: StateRoot> CoreHost for ApplyRound<'_, M, R> {
 impl<M: StateMachine, R: StateRoot> ApplyState<M, R> {
     fn install(&mut self, snapshot: &Snapshot) -> Result<InstalledSnapshot, ReplicaError> {
         let index = snapshot.get_metadata().index;
-        let wanted = SnapshotOffer::decode(snapshot.get_data());
+        let offer = SnapshotOffer::decode(snapshot.get_data());
         let prepared = self
             .prepared
             .take()
-            .filter(|prepared| wanted.as_ref() == Some(&prepared.file.offer()))
+            .filter(|prepared| offer.as_ref() == Some(&prepared.file.offer()))
             .ok_or(ReplicaError::NotPrepared { index })?;
         let PreparedSnapshot {
             file,

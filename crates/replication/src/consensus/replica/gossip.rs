@@ -52,11 +52,11 @@ impl PeerClocks {
         if note.echo_ms == 0 {
             return;
         }
-        let [asked, heard, answered, now] =
+        let [request_sent_ms, request_received_ms, reply_sent_ms, now] =
             [note.echo_ms, note.echo_received_ms, note.wall_ms, now_ms].map(signed);
-        let round_trip = (now - asked) - (answered - heard);
+        let round_trip = (now - request_sent_ms) - (reply_sent_ms - request_received_ms);
         if (0..=MAX_ROUND_TRIP_MS).contains(&round_trip) {
-            let offset = ((heard - asked) + (answered - now)) / 2;
+            let offset = ((request_received_ms - request_sent_ms) + (reply_sent_ms - now)) / 2;
             self.offsets.insert(from, (offset, tick));
         }
     }
@@ -245,9 +245,9 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     fn check_clock_skew(&mut self) {
         let limit = self.options.max_skew_ms;
         let skew_ms = self.skew();
-        let barred = skew_ms.is_some_and(|skew| skew.unsigned_abs() > limit);
-        if barred != self.core.barred() {
-            if barred {
+        let is_barred = skew_ms.is_some_and(|skew| skew.unsigned_abs() > limit);
+        if is_barred != self.core.barred() {
+            if is_barred {
                 tracing::error!(
                     skew_ms,
                     limit,
@@ -259,9 +259,9 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                     "This member's clock is correct again; it may lead."
                 );
             }
-            self.core.set_barred(barred);
+            self.core.set_barred(is_barred);
         }
-        if barred && self.core.leads() {
+        if is_barred && self.core.leads() {
             // Step down, because deadlines from a skewed clock would be wrong for all members.
             // Without a successor, keep leading: a wrong clock is better than no leader.
             if let Some(heir) = self
@@ -298,10 +298,10 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                     .insert(us, *digest);
             }
         }
-        let mut found = None;
+        let mut majority_digest = None;
         for (index, reports) in digests.reports.iter().rev() {
-            found = majority(&voters, reports).map(|digest| (*index, digest));
-            if found.is_some() {
+            majority_digest = majority(&voters, reports).map(|digest| (*index, digest));
+            if majority_digest.is_some() {
                 break;
             }
             if voters.iter().all(|voter| reports.contains_key(voter)) && *index > digests.compared {
@@ -312,7 +312,9 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
                 );
             }
         }
-        let Some((index, digest)) = found else { return };
+        let Some((index, digest)) = majority_digest else {
+            return;
+        };
         if let Some(reports) = digests.reports.get(&index) {
             for (member, theirs) in reports {
                 if *theirs != digest {

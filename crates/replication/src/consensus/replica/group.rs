@@ -84,11 +84,11 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             ChangeStart::Waits => {}
             ChangeStart::Sure(answer) => self.respond_to_change(ticket, answer),
             ChangeStart::Unsure(_) => {
-                let asked = PendingQuery {
+                let query = PendingQuery {
                     request_id: request_id.to_owned(),
                     change: change.clone(),
                 };
-                self.changes.asked.insert(ticket, asked);
+                self.changes.asked.insert(ticket, query);
                 self.read(ticket);
             }
         }
@@ -96,17 +96,17 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
 
     /// Consumes the read results that confirm membership requests.
     pub(super) fn confirm_changes(&mut self) {
-        let asked = &self.changes.asked;
-        if asked.is_empty() {
+        let pending_query = &self.changes.asked;
+        if pending_query.is_empty() {
             return;
         }
-        let ours = |output: &mut ReplicaOutput<M>| matches!(output, ReplicaOutput::ReadReady(ticket, _) if asked.contains_key(ticket));
+        let ours = |output: &mut ReplicaOutput<M>| matches!(output, ReplicaOutput::ReadReady(ticket, _) if pending_query.contains_key(ticket));
         let confirmed: Vec<_> = self.side.outputs.extract_if(.., ours).collect();
         for output in confirmed {
             if let ReplicaOutput::ReadReady(ticket, result) = output
-                && let Some(asked) = self.changes.asked.remove(&ticket)
+                && let Some(pending_query) = self.changes.asked.remove(&ticket)
             {
-                self.finish_query(ticket, &asked, result);
+                self.finish_query(ticket, &pending_query, result);
             }
         }
     }
@@ -114,7 +114,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
     fn finish_query(
         &mut self,
         ticket: CallerTicket,
-        asked: &PendingQuery,
+        query: &PendingQuery,
         result: Result<u64, ReplicaReadError>,
     ) {
         let answer = match result {
@@ -122,7 +122,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             Err(ReplicaReadError::Stopped) => Err(ChangeError::Stopped),
             // No quorum confirmed the result.
             Err(ReplicaReadError::Unavailable) => Err(ChangeError::NotLeader { leader: None }),
-            Ok(_) => match self.begin_change(ticket, &asked.request_id, &asked.change) {
+            Ok(_) => match self.begin_change(ticket, &query.request_id, &query.change) {
                 ChangeStart::Waits => return,
                 ChangeStart::Sure(answer) | ChangeStart::Unsure(answer) => answer,
             },
@@ -310,14 +310,14 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
             }
         }
         if !self.core.joint() {
-            let done: Vec<u64> = self
+            let applied_indexes: Vec<u64> = self
                 .changes
                 .pending
                 .iter()
                 .filter(|(_, pending)| pending.applied)
                 .map(|(index, _)| *index)
                 .collect();
-            for index in done {
+            for index in applied_indexes {
                 if let Some(pending) = self.changes.pending.remove(&index) {
                     self.respond_to_change(pending.ticket, Ok(pending.changed));
                 }

@@ -161,9 +161,12 @@ impl PendingReads {
                 .try_into()
                 .map(u64::from_be_bytes)
                 .unwrap_or_default();
-            let answered = self.take_answered(number);
-            if !answered.is_empty() {
-                self.ready.entry(state.index).or_default().extend(answered);
+            let answered_reads = self.take_answered(number);
+            if !answered_reads.is_empty() {
+                self.ready
+                    .entry(state.index)
+                    .or_default()
+                    .extend(answered_reads);
             }
         }
         let mut served = 0;
@@ -181,13 +184,13 @@ impl PendingReads {
 
     /// Takes the readers covered by this request or an earlier one.
     fn take_answered(&mut self, number: u64) -> Vec<WaitingReader> {
-        let mut answered = Vec::new();
+        let mut answered_reads = Vec::new();
         let mut take = |readers: &mut Vec<WaitingReader>| {
-            answered.extend(readers.extract_if(.., |reader| reader.since <= number));
+            answered_reads.extend(readers.extract_if(.., |reader| reader.since <= number));
             !readers.is_empty()
         };
         take(&mut self.new);
         self.asked.retain(|_, question| take(&mut question.readers));
-        answered
+        answered_reads
     }
 }

@@ -92,7 +92,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         prepared: Option<PreparedSnapshot<M, R::Store>>,
     ) -> Result<(), ReplicaError> {
         let fetching = self.snapshot.fetching.take();
-        let taken = prepared.is_some();
+        let is_prepared = prepared.is_some();
         if let Some(prepared) = prepared {
             self.side.prepare(prepared);
         }
@@ -103,7 +103,7 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         }
         match self.snapshot.later.take() {
             // After a successful fetch the log may suffice; otherwise the leader repeats its offer.
-            Some(later) if !taken => self.handle_offer(later),
+            Some(later) if !is_prepared => self.handle_offer(later),
             _ => Ok(()),
         }
     }
@@ -210,12 +210,12 @@ impl<M: StateMachine, L: LogStore, R: StateRoot> RaftReplica<M, L, R> {
         // log's, at any state size.
         let due = due && bytes >= self.options.snapshot_growth * self.snapshot.length;
         // A follower needs a snapshot that we do not have.
-        let wanted = self.core.take_snapshot_wanted();
+        let is_requested = self.core.take_snapshot_wanted();
         let newer = self
             .snapshot
             .newest
             .is_none_or(|newest| newest.index < applied.index);
-        if self.snapshot.making || !newer || !(due || wanted) {
+        if self.snapshot.making || !newer || !(due || is_requested) {
             return;
         }
         let Some(meta) = self.core.meta() else { return };

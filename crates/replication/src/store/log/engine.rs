@@ -205,7 +205,7 @@ impl LogStore for EngineLog {
         {
             let skip = usize::try_from(low - front.index).unwrap_or(usize::MAX);
             let mut bytes = 0;
-            let mut found = Vec::new();
+            let mut entries = Vec::new();
             for entry in self
                 .tail
                 .iter()
@@ -213,21 +213,21 @@ impl LogStore for EngineLog {
                 .take_while(|entry| entry.index < high)
             {
                 bytes += u64::from(entry.compute_size());
-                if !found.is_empty() && bytes > max_bytes {
+                if !entries.is_empty() && bytes > max_bytes {
                     break;
                 }
-                found.push(entry.clone());
+                entries.push(entry.clone());
             }
-            return Ok(found);
+            return Ok(entries);
         }
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         self.engine
             .fetch_entries_to::<EntryIndex>(
                 GROUP,
                 low,
                 high,
                 Some(usize::try_from(max_bytes).unwrap_or(usize::MAX)),
-                &mut found,
+                &mut entries,
             )
             .map_err(|source| RaftLogError::Read {
                 place: self.place.clone(),
@@ -235,7 +235,7 @@ impl LogStore for EngineLog {
                 high,
                 source: Some(source),
             })?;
-        if found.first().is_none_or(|entry| entry.index != low) {
+        if entries.first().is_none_or(|entry| entry.index != low) {
             return Err(RaftLogError::Read {
                 place: self.place.clone(),
                 low,
@@ -243,7 +243,7 @@ impl LogStore for EngineLog {
                 source: None,
             });
         }
-        Ok(found)
+        Ok(entries)
     }
 
     fn write(&mut self, write: LogWrite) -> Result<(), RaftLogError> {

@@ -68,19 +68,19 @@ impl LogStore for MemoryLog {
     }
 
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, RaftLogError> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         let mut bytes = 0;
         for entry in &self.live.entries {
             if entry.index < low || entry.index >= high {
                 continue;
             }
             bytes += u64::from(entry.compute_size());
-            if !found.is_empty() && bytes > max_bytes {
+            if !entries.is_empty() && bytes > max_bytes {
                 break;
             }
-            found.push(entry.clone());
+            entries.push(entry.clone());
         }
-        Ok(found)
+        Ok(entries)
     }
 
     fn write(&mut self, write: LogWrite) -> Result<(), RaftLogError> {

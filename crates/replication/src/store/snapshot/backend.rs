@@ -47,13 +47,13 @@ struct SyncingWriter {
 
 impl Write for SyncingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.unsynced += written;
+        let bytes_written = self.file.write(bytes)?;
+        self.unsynced += bytes_written;
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
             self.file.sync_data()?;
         }
-        Ok(written)
+        Ok(bytes_written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -165,8 +165,9 @@ impl SnapshotBackend {
                 .and_then(|()| disk::sync_dir(directory)),
             SnapshotBackend::Memory(files) => {
                 let mut files = lock(files);
-                let found = files.remove(from).ok_or(io::ErrorKind::NotFound);
-                let bytes = found.map_err(|kind| disk::at("rename into place", to)(kind.into()))?;
+                let content = files.remove(from).ok_or(io::ErrorKind::NotFound);
+                let bytes =
+                    content.map_err(|kind| disk::at("rename into place", to)(kind.into()))?;
                 files.insert(to.to_owned(), bytes);
                 Ok(())
             }

@@ -41,16 +41,16 @@ struct MemoryReader(SharedContent<StateContent>);
 impl HistoryReader for MemoryReader {
     fn read(&self, first: u64, max_bytes: usize) -> Result<Vec<Vec<u8>>, StateError> {
         let content = lock(&self.0);
-        let mut found: Vec<Vec<u8>> = Vec::new();
+        let mut records: Vec<Vec<u8>> = Vec::new();
         let mut bytes = 0;
         for (expected, (number, record)) in (first..).zip(content.history.range(first..)) {
             bytes += record.len();
-            if *number != expected || (!found.is_empty() && bytes > max_bytes) {
+            if *number != expected || (!records.is_empty() && bytes > max_bytes) {
                 break;
             }
-            found.push(record.clone());
+            records.push(record.clone());
         }
-        Ok(found)
+        Ok(records)
     }
 }
 

@@ -272,8 +272,8 @@ fn write_pages(
     most: usize,
 ) -> Result<(), sled::Error> {
     let mut batch = TreeBatch::default();
-    let mut written = 0;
-    while written < most
+    let mut bytes_written = 0;
+    while bytes_written < most
         && let Some((key, _)) = left.peek()
     {
         let key = page_key(key);
@@ -298,14 +298,14 @@ fn write_pages(
             }
             write(&mut page, &key, Some(&value));
             if page.len() >= PAGE_BYTES {
-                written += page.len();
+                bytes_written += page.len();
                 stale = stale.filter(|stale| stale[..] != begins[..]);
                 batch.insert(std::mem::take(&mut begins), compressed(&page));
                 page.clear();
             }
         }
         if !page.is_empty() {
-            written += page.len();
+            bytes_written += page.len();
             stale = stale.filter(|stale| stale[..] != begins[..]);
             batch.insert(begins, compressed(&page));
         }
@@ -410,9 +410,9 @@ fn read_length(from: &mut &[u8]) -> Option<u32> {
 }
 
 fn take<'a>(from: &mut &'a [u8], count: u32) -> Option<&'a [u8]> {
-    let (taken, rest) = from.split_at_checked(count as usize)?;
+    let (head, rest) = from.split_at_checked(count as usize)?;
     *from = rest;
-    Some(taken)
+    Some(head)
 }
 
 #[cfg(test)]

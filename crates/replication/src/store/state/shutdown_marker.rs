@@ -93,13 +93,13 @@ impl ShutdownMarker {
     /// another file. A partial write does not form a valid stage name.
     pub fn mark_unchanged(&self) -> Result<(), FileIoError> {
         let text = self.text(MarkerStage::Open);
-        let written = fs::File::options().write(true).open(&self.path);
-        let written = written.and_then(|mut file| {
+        let write_result = fs::File::options().write(true).open(&self.path);
+        let write_result = write_result.and_then(|mut file| {
             file.write_all(text.as_bytes())?;
             file.set_len(text.len() as u64)?;
             file.sync_all()
         });
-        written.map_err(disk::at("write", &self.path))
+        write_result.map_err(disk::at("write", &self.path))
     }
 
     /// Marks the state as cleanly closed: it is durable and has no writers.

@@ -129,9 +129,9 @@ fn open_released(config: &sled::Config) -> Result<sled::Db, sled::Error> {
 /// open a directory with a different size. sled's config file, which records it, ends with a binary
 /// checksum.
 fn segment_bytes(path: &Path) -> usize {
-    let made = std::fs::read(path.join("conf")).unwrap_or_default();
-    let made = String::from_utf8_lossy(&made);
-    let mut lines = made.lines();
+    let conf_text = std::fs::read(path.join("conf")).unwrap_or_default();
+    let conf_text = String::from_utf8_lossy(&conf_text);
+    let mut lines = conf_text.lines();
     lines
         .find_map(|line| line.strip_prefix("segment_size: ")?.trim().parse().ok())
         .unwrap_or(SEGMENT_BYTES)
@@ -296,22 +296,22 @@ struct TreeReader {
 
 impl HistoryReader for TreeReader {
     fn read(&self, first: u64, max_bytes: usize) -> Result<Vec<Vec<u8>>, StateError> {
-        let mut found: Vec<Vec<u8>> = Vec::new();
+        let mut records: Vec<Vec<u8>> = Vec::new();
         let mut bytes = 0;
         let keys = history_key(first)..=history_key(u64::MAX);
         let take = |key: &[u8], record: Vec<u8>| {
-            let expected = history_key(first + found.len() as u64);
+            let expected = history_key(first + records.len() as u64);
             bytes += record.len();
-            if key != expected || (!found.is_empty() && bytes > max_bytes) {
+            if key != expected || (!records.is_empty() && bytes > max_bytes) {
                 return false;
             }
-            found.push(record);
+            records.push(record);
             true
         };
         self.entries
             .range(keys, take)
             .map_err(self.place.engine_error("read"))?;
-        Ok(found)
+        Ok(records)
     }
 }
 
@@ -443,8 +443,8 @@ fn adopt(to: &mut TreeState, from: &TreeReader) -> Result<(), StateError> {
     while let Some(gap) = to.gap {
         let first = gap.after.last + 1;
         let mut records = from.read(first, ADOPT_BYTES)?;
-        let wanted = gap.until.last - gap.after.last;
-        records.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
+        let record_count = gap.until.last - gap.after.last;
+        records.truncate(usize::try_from(record_count).unwrap_or(usize::MAX));
         if records.is_empty() {
             break;
         }
@@ -603,8 +603,8 @@ impl StateRoot for TreeRoot {
             if records.is_empty() {
                 break;
             }
-            let wanted = usize::try_from(until.last - reached.last).unwrap_or(usize::MAX);
-            let records = records.iter().take(wanted);
+            let record_count = usize::try_from(until.last - reached.last).unwrap_or(usize::MAX);
+            let records = records.iter().take(record_count);
             reached = records.fold(reached, |tail, record| tail.then(record));
         }
         if reached != until {

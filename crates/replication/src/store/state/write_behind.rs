@@ -262,10 +262,10 @@ impl BufferedReader {
     /// Waits until the tree has everything that was written before the call.
     pub(super) fn flush(&self) -> Result<(), sled::Error> {
         let mut queue = self.0.lock();
-        let wanted = queue.asked;
-        queue.urgent = queue.urgent.max(wanted);
+        let target_number = queue.asked;
+        queue.urgent = queue.urgent.max(target_number);
         self.0.wake.notify_one();
-        while queue.done < wanted && queue.failed.is_none() {
+        while queue.done < target_number && queue.failed.is_none() {
             queue = self.0.wait(&self.0.written, queue);
         }
         queue.result()
@@ -295,8 +295,8 @@ impl BufferedReader {
             let queue = self.0.lock();
             let bounds = || keys.start().to_vec()..=keys.end().to_vec();
             for from in [&*queue.writing, &queue.waiting] {
-                let found = from.range(bounds()).map(|(k, v)| (k.clone(), v.clone()));
-                coming.extend(found);
+                let entries = from.range(bounds()).map(|(k, v)| (k.clone(), v.clone()));
+                coming.extend(entries);
             }
         }
         let mut coming = coming.into_iter().peekable();

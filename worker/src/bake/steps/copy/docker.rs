@@ -21,23 +21,23 @@ pub(super) fn select<'a>(
         parts.push(vec![(String::new(), SourceNode::Folder(None))]);
     }
     for source in &rules.sources {
-        let written = match source {
+        let raw_path = match source {
             DockerSource::Inline { name, content } => {
                 parts.push(vec![(name.clone(), SourceNode::Inline(content))]);
                 continue;
             }
-            DockerSource::Path(written) => written,
+            DockerSource::Path(raw_path) => raw_path,
         };
-        let (root, pattern) = match written.split_once("/./") {
+        let (root, pattern) = match raw_path.split_once("/./") {
             Some((root, pattern)) if rules.parents => (clean(root), clean(pattern)),
-            _ => (String::new(), clean(written)),
+            _ => (String::new(), clean(raw_path)),
         };
-        let found = expand(files, &root, &pattern, rules.parents);
+        let matching_paths = expand(files, &root, &pattern, rules.parents);
         // A wildcard may match nothing, which is how Dockerfiles copy optional files.
-        if found.is_empty() && !has_wildcard(&pattern) {
-            return Err(missing(copy, files, written));
+        if matching_paths.is_empty() && !has_wildcard(&pattern) {
+            return Err(missing(copy, files, raw_path));
         }
-        for path in found {
+        for path in matching_paths {
             let whole = join(&root, &path);
             let followed = files.follow(&whole);
             let Some((real, node)) = followed.or_else(|| files.follow_parents(&whole)) else {
@@ -71,11 +71,11 @@ pub(super) fn is_one_file(part: &[(String, SourceNode<'_>)]) -> bool {
 /// The directories above `path`, which `--parents` copies with their metadata.
 fn parents<'a>(files: &SourceFiles<'a>, root: &str, path: &str) -> SelectedPart<'a> {
     let ends = path.match_indices('/');
-    let found = ends.filter_map(|(end, _)| {
+    let parents = ends.filter_map(|(end, _)| {
         let (_, node) = files.follow(&join(root, &path[..end]))?;
         Some((path[..end].to_owned(), node))
     });
-    found.collect()
+    parents.collect()
 }
 
 /// The existing paths below `root` that a pattern names. With `has_globstar`, `**` stands for any
@@ -86,10 +86,10 @@ fn expand(
     pattern: &str,
     has_globstar: bool,
 ) -> BTreeSet<String> {
-    let mut found = BTreeSet::from([String::new()]);
+    let mut matches = BTreeSet::from([String::new()]);
     for component in pattern.split('/').filter(|part| !part.is_empty()) {
         let mut next = BTreeSet::new();
-        for path in &found {
+        for path in &matches {
             let Some((folder, _)) = files.follow(&join(root, path)) else {
                 continue;
             };
@@ -105,7 +105,7 @@ fn expand(
                 next.insert(join(path, component));
             }
         }
-        found = next;
+        matches = next;
     }
-    found
+    matches
 }

@@ -147,9 +147,9 @@ fn check_collisions(selection: &Selection<'_>) -> Result<(), CopyError> {
     if selection.parts.len() < 2 {
         return Ok(());
     }
-    let mut taken: HashMap<&str, SourceNode<'_>> = HashMap::new();
+    let mut nodes_by_path: HashMap<&str, SourceNode<'_>> = HashMap::new();
     for (path, node) in selection.parts.iter().flatten() {
-        if let Some(other) = taken.insert(path, *node)
+        if let Some(other) = nodes_by_path.insert(path, *node)
             && other != *node
             && !(other.is_folder() && node.is_folder())
         {
@@ -197,8 +197,8 @@ struct Exclusion {
 }
 
 impl Exclusion {
-    fn new(written: &str) -> Exclusion {
-        let glob = clean(written);
+    fn new(raw_path: &str) -> Exclusion {
+        let glob = clean(raw_path);
         let below = has_wildcard(&glob).then(|| format!("{glob}/**"));
         Exclusion { glob, below }
     }
@@ -215,7 +215,7 @@ impl Exclusion {
 }
 
 /// The error for a source that selects nothing. It lists the nearest directory that exists.
-pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, written: &str) -> CopyError {
+pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, raw_path: &str) -> CopyError {
     let (place, fix) = match (&copy.source, &copy.docker) {
         (CopySource::Stage { stage }, _) => (
             format!("stage {stage}"),
@@ -233,7 +233,7 @@ pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, written: &str) 
             ("the other image".to_owned(), "correct the path")
         }
     };
-    let path = clean(written);
+    let path = clean(raw_path);
     let what = if has_wildcard(&path) {
         "nothing that matches"
     } else {
@@ -260,7 +260,7 @@ pub(super) fn missing(copy: &CopyFiles, files: &SourceFiles<'_>, written: &str) 
         _ => format!("/{folder}"),
     };
     CopyError::Selection(format!(
-        "{place} has {what} {written} ({folder} {content}); {fix}"
+        "{place} has {what} {raw_path} ({folder} {content}); {fix}"
     ))
 }
 

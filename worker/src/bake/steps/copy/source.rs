@@ -168,15 +168,15 @@ impl<'a> SourceFiles<'a> {
     /// Follows all symbolic links in a path, which cannot lead out of these files.
     pub fn follow(&self, path: &str) -> Option<(String, SourceNode<'a>)> {
         let mut todo: Vec<&str> = path.split('/').rev().collect();
-        let (mut done, mut links) = (String::new(), 0);
+        let (mut resolved_path, mut links) = (String::new(), 0);
         while let Some(part) = todo.pop() {
             match part {
                 "" | "." => {}
-                ".." => done.truncate(done.rfind('/').unwrap_or(0)),
+                ".." => resolved_path.truncate(resolved_path.rfind('/').unwrap_or(0)),
                 name => {
-                    let here = join(&done, name);
+                    let here = join(&resolved_path, name);
                     let Some(target) = self.get(&here)?.link_target() else {
-                        done = here;
+                        resolved_path = here;
                         continue;
                     };
                     links += 1;
@@ -184,14 +184,14 @@ impl<'a> SourceFiles<'a> {
                         return None;
                     }
                     if target.starts_with('/') {
-                        done.clear();
+                        resolved_path.clear();
                     }
                     todo.extend(target.split('/').rev());
                 }
             }
         }
-        let node = self.get(&done)?;
-        Some((done, node))
+        let node = self.get(&resolved_path)?;
+        Some((resolved_path, node))
     }
 
     /// Follows the symbolic links in a path, except in its last component.

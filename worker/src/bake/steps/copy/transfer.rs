@@ -125,7 +125,7 @@ impl<'a> Transfer<'a> {
         folders: PartFolders<'_>,
     ) -> Result<(), CopyError> {
         // Where each file of a layer was first written, for its other names.
-        let mut written: HashMap<(usize, &str), Utf8PathBuf> = HashMap::new();
+        let mut written_files: HashMap<(usize, &str), Utf8PathBuf> = HashMap::new();
         for (path, node) in part {
             let target = match is_single_file {
                 true => self.writer.destination_of(path)?,
@@ -161,7 +161,7 @@ impl<'a> Transfer<'a> {
                 SourceNode::Layer(position, entry) => {
                     let id = (position, entry.path.as_str());
                     let file = folders.layers[position].join(&entry.path);
-                    let item = match (&entry.node, written.get(&id)) {
+                    let item = match (&entry.node, written_files.get(&id)) {
                         (LayerNode::Symlink { target }, _) => CopyItem::Symlink(target),
                         (LayerNode::Fifo, _) => CopyItem::Fifo(entry.mode),
                         (LayerNode::File { .. }, Some(first)) => CopyItem::HardLink(first),
@@ -179,7 +179,7 @@ impl<'a> Transfer<'a> {
                     };
                     let owner = self.owner_of(Some(entry));
                     let on_disk = self.writer.write(&target, item, owner)?;
-                    written.entry(id).or_insert(on_disk);
+                    written_files.entry(id).or_insert(on_disk);
                 }
             }
         }
@@ -205,8 +205,8 @@ impl<'a> Transfer<'a> {
     }
 
     fn owner_of(&self, entry: Option<&LayerEntry>) -> Owner {
-        let kept = entry.filter(|_| keeps_owners(self.request.copy));
-        kept.map_or(self.writer.owner, |entry| (entry.uid, entry.gid))
+        let owner_entry = entry.filter(|_| keeps_owners(self.request.copy));
+        owner_entry.map_or(self.writer.owner, |entry| (entry.uid, entry.gid))
     }
 }
 

@@ -71,18 +71,18 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
     let leaves = || bad_link(path, "points outside the repository");
     let dangles = || bad_link(path, "has no target in the commit");
     let mut todo: Vec<&str> = path.split('/').rev().collect();
-    let (mut done, mut links) = (String::new(), 0);
+    let (mut resolved_path, mut links) = (String::new(), 0);
     while let Some(name) = todo.pop() {
         match name {
             "" | "." => continue,
-            ".." if done.is_empty() => return Err(leaves()),
+            ".." if resolved_path.is_empty() => return Err(leaves()),
             ".." => {
-                done.truncate(done.rfind('/').unwrap_or(0));
+                resolved_path.truncate(resolved_path.rfind('/').unwrap_or(0));
                 continue;
             }
             _ => {}
         }
-        let here = join(&done, name);
+        let here = join(&resolved_path, name);
         links += match files.get(&here).ok_or_else(dangles)?.link_target() {
             Some(target) if target.starts_with('/') => return Err(leaves()),
             Some(target) => {
@@ -90,7 +90,7 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
                 1
             }
             None => {
-                done = here;
+                resolved_path = here;
                 0
             }
         };
@@ -98,8 +98,8 @@ fn follow<'a>(files: &SourceFiles<'a>, path: &str) -> Result<(String, SourceNode
             return Err(bad_link(path, "forms a loop"));
         }
     }
-    let node = files.get(&done).ok_or_else(dangles)?;
-    Ok((done, node))
+    let node = files.get(&resolved_path).ok_or_else(dangles)?;
+    Ok((resolved_path, node))
 }
 
 fn bad_link(path: &str, why: &str) -> CopyError {

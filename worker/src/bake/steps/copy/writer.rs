@@ -168,12 +168,12 @@ impl<'a> CopyWriter<'a> {
                 set_mode(&path, mode.unwrap_or(own))?;
             }
             CopyItem::File(content, mut metadata) => {
-                let written = match content {
+                let write_result = match content {
                     FileContent::Moved(from) => fs::rename(from, &path),
                     FileContent::Copied(from) => copy_with_holes(from, &path),
                     FileContent::Text(text) => fs::write(&path, text),
                 };
-                written.map_err(io_error("write", &path))?;
+                write_result.map_err(io_error("write", &path))?;
                 metadata.mode = mode.unwrap_or(metadata.mode);
                 self.set_metadata(&path, owner, metadata)?;
             }
@@ -190,11 +190,11 @@ impl<'a> CopyWriter<'a> {
         new: FileMetadata<'_>,
     ) -> Result<(), CopyError> {
         let target = self.view.real_path(target)?;
-        let known = self
+        let existing_inode = self
             .view
             .at(&target)
             .map(|(layer, entry)| layer.index.inode(entry));
-        let (owner, metadata) = match known {
+        let (owner, metadata) = match existing_inode {
             Some(entry) => {
                 let metadata = FileMetadata {
                     time: new.time,
@@ -264,9 +264,9 @@ impl<'a> CopyWriter<'a> {
             }
             made => made.map_err(io_error("make", &on_disk))?,
         }
-        let known = self.view.at(path).map(|(_, entry)| entry);
+        let existing_entry = self.view.at(path).map(|(_, entry)| entry);
         let fixed_time = Duration::from_secs(oast_artifacts::FIXED_TIME.unsigned_abs());
-        let (owner, mode, time) = match known {
+        let (owner, mode, time) = match existing_entry {
             Some(entry) => (
                 (entry.uid, entry.gid),
                 entry.mode,
@@ -275,7 +275,7 @@ impl<'a> CopyWriter<'a> {
             None if path.is_empty() => ((0, 0), 0o755, fixed_time),
             None => (self.owner, self.new_folder_mode(like), fixed_time),
         };
-        let xattrs = known.or(like).map(|entry| entry.xattrs.clone());
+        let xattrs = existing_entry.or(like).map(|entry| entry.xattrs.clone());
         let metadata = FolderMetadata {
             owner,
             mode,

@@ -50,13 +50,13 @@ pub(super) fn configure(spec: &mut SandboxSpec, order: StepCommand<'_>, systemd:
     spec.rlimits.retain(|it| it.resource != LimitOf::OpenFiles);
 
     let network = network_variables(spec, order.run.network);
-    let mut kept: Vec<&str> = network.keys().map(String::as_str).collect();
+    let mut kept_variables: Vec<&str> = network.keys().map(String::as_str).collect();
     if order.run.login.is_none() {
-        kept.push("DEBIAN_FRONTEND");
+        kept_variables.push("DEBIAN_FRONTEND");
     }
     let declared = declared_variables(order);
-    kept.extend(declared.iter().filter(|name| !OF_THE_USER.contains(*name)));
-    let mut rules = sudo_rules(spec.uid, &kept);
+    kept_variables.extend(declared.iter().filter(|name| !OF_THE_USER.contains(*name)));
+    let mut rules = sudo_rules(spec.uid, &kept_variables);
     if declared.contains(&"PATH") {
         rules.push_str("Defaults !secure_path\n");
     }
@@ -141,10 +141,10 @@ fn declared_variables(order: StepCommand<'_>) -> Vec<&str> {
     names.filter(|name| name.bytes().all(is_name)).collect()
 }
 
-/// Lets a user run anything without a password, and with the `kept` variables.
-pub(super) fn sudo_rules(uid: u32, kept: &[&str]) -> String {
+/// Lets a user run anything without a password, and with the `kept_variables` variables.
+pub(super) fn sudo_rules(uid: u32, kept_variables: &[&str]) -> String {
     let mut rules = format!("#{uid} ALL=(ALL:ALL) NOPASSWD: ALL\n");
-    for name in kept {
+    for name in kept_variables {
         let _ = writeln!(rules, "Defaults env_keep += \"{name}\"");
     }
     rules

@@ -292,8 +292,8 @@ fn root_size(below: &[UnpackedLayer], disk_bytes: Option<u64>) -> RootSize {
     // Leaving out replaced and deleted files is slower, and matters only if room is short.
     if disk_bytes.is_some_and(|total| used_bytes > total / 2) {
         let is_visible = |entry: &&LayerEntry| {
-            let found = LayerView(below).at(&entry.path);
-            found.is_some_and(|(_, top)| std::ptr::eq(top, *entry))
+            let lower_entry = LayerView(below).at(&entry.path);
+            lower_entry.is_some_and(|(_, top)| std::ptr::eq(top, *entry))
         };
         let visible = entries().filter(is_visible);
         used_bytes = visible.map(size).fold(0, u64::saturating_add);

@@ -40,8 +40,8 @@ impl OutputTail {
         self.bytes += line.len();
         self.lines.push_back(line);
         while self.lines.len() > TAIL_LINES || self.bytes > TAIL_BYTES {
-            let gone = self.lines.pop_front();
-            self.bytes -= gone.map_or(0, |line| line.len());
+            let dropped_line = self.lines.pop_front();
+            self.bytes -= dropped_line.map_or(0, |line| line.len());
         }
     }
 

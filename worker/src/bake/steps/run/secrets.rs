@@ -18,28 +18,28 @@ pub(super) const SECRETS_VARIABLE: &str = "OAST_SECRETS";
 pub(super) fn inject_secret(
     attempt: &TaskAttempt,
     order: StepCommand<'_>,
-    wanted: &SecretUse,
+    secret_use: &SecretUse,
     spec: &mut SandboxSpec,
 ) -> Result<(), AttemptError> {
     let label = order.label;
-    let Some(value) = attempt.secrets.0.get(wanted.name.as_str()) else {
-        if let Some(advice) = attempt.pull_request_secret_advice(wanted.name.as_str()) {
-            let reason = format!("{label} needs the secret {}: {advice}", wanted.name);
+    let Some(value) = attempt.secrets.0.get(secret_use.name.as_str()) else {
+        if let Some(advice) = attempt.pull_request_secret_advice(secret_use.name.as_str()) {
+            let reason = format!("{label} needs the secret {}: {advice}", secret_use.name);
             return Err(AttemptError::failed(reason));
         }
         return Err(AttemptError::failed(format!(
             "{label} needs the secret {}, which team {} does not have for the steps of this run; `oast secret set` sets it, and `oast secret list` shows which branches, pipelines and pull requests get it and which secrets are for repositories only",
-            wanted.name, attempt.team
+            secret_use.name, attempt.team
         )));
     };
-    match &wanted.delivery {
+    match &secret_use.delivery {
         SecretDelivery::Env(name) => {
             spec.env.insert(name.clone(), value.clone());
         }
         SecretDelivery::File(_) if order.run.container.is_some() => {
             for mount in order.run.mounts() {
                 if let ContainerMountKind::Secret { name, access } = &mount.kind
-                    && *name == wanted.name
+                    && *name == secret_use.name
                 {
                     let data = value.clone().into_bytes();
                     spec.placed

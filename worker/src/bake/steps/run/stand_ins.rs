@@ -90,12 +90,12 @@ fn add(spec: &mut SandboxSpec, name: &str, mode: u32, data: &[u8]) {
 
 /// Lets the login use `sudo`, and gives it and login shells the stand-ins and the network.
 fn configure_sudo(spec: &mut SandboxSpec, order: StepCommand<'_>) {
-    let mut kept = booted::network_variables(spec, order.run.network);
-    kept.insert(OFFLINE.to_owned(), "1".to_owned());
-    let names: Vec<&str> = kept.keys().map(String::as_str).collect();
+    let mut kept_variables = booted::network_variables(spec, order.run.network);
+    kept_variables.insert(OFFLINE.to_owned(), "1".to_owned());
+    let names: Vec<&str> = kept_variables.keys().map(String::as_str).collect();
     let rules = booted::sudo_rules(spec.uid, &names);
     let rules = format!("{rules}Defaults secure_path=\"{TOOLS}:{DEFAULT_PATH}\"\n");
-    let profile = format!("{}PATH={TOOLS}:$PATH\n", booted::profile(&kept));
+    let profile = format!("{}PATH={TOOLS}:$PATH\n", booted::profile(&kept_variables));
     for (path, mode, text) in [
         (booted::SUDO_RULES, 0o440, rules),
         (booted::PROFILE, 0o644, profile),

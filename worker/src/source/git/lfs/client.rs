@@ -127,7 +127,7 @@ impl LfsClient<'_> {
                     continue;
                 }
             };
-            let found: BTreeMap<&str, &ResponseObject> = objects
+            let objects_by_oid: BTreeMap<&str, &ResponseObject> = objects
                 .iter()
                 .map(|object| (object.oid.as_str(), object))
                 .collect();
@@ -137,7 +137,7 @@ impl LfsClient<'_> {
                 for _ in 0..CONNECTIONS.min(some.len()) {
                     scope.spawn(|| {
                         while let Some(pointer) = some.get(next.fetch_add(1, Ordering::Relaxed)) {
-                            let object = found.get(pointer.oid.as_str()).copied();
+                            let object = objects_by_oid.get(pointer.oid.as_str()).copied();
                             if let Err(trouble) =
                                 self.download_or_renew(cache, full_ref, pointer, object)
                             {
@@ -192,7 +192,7 @@ impl LfsClient<'_> {
         full_ref: Option<&str>,
         some: &[LfsPointer],
     ) -> Result<BatchResponse, ObjectFailure> {
-        let named = some.iter().map(|pointer| RequestedObject {
+        let requested_objects = some.iter().map(|pointer| RequestedObject {
             oid: pointer.oid.clone(),
             size: pointer.size,
         });
@@ -202,7 +202,7 @@ impl LfsClient<'_> {
             reference: full_ref.map(|name| GitRef {
                 name: name.to_owned(),
             }),
-            objects: &named.collect::<Vec<_>>(),
+            objects: &requested_objects.collect::<Vec<_>>(),
             hash_algo: "sha256",
         };
         let question = serde_json::to_vec(&question).expect("texts and numbers are JSON");
@@ -279,13 +279,13 @@ impl LfsClient<'_> {
         pointer: &LfsPointer,
         object: Option<&ResponseObject>,
     ) -> Result<(), ObjectFailure> {
-        let lacks = |said: &str| {
+        let lacks = |detail: &str| {
             let name = self.name();
-            let said = match said {
+            let detail = match detail {
                 "" => String::new(),
-                said => format!(" ({})", printable(said)),
+                detail => format!(" ({})", printable(detail)),
             };
-            ObjectFailure::permanent(format!("{name} has no object {}{said}", pointer.oid))
+            ObjectFailure::permanent(format!("{name} has no object {}{detail}", pointer.oid))
         };
         let object = object.ok_or_else(|| lacks(""))?;
         if let Some(error) = &object.error {

@@ -50,7 +50,7 @@ pub async fn join(
     options: &LinkOptions,
     clock: &SharedClock,
 ) -> Result<JoinCandidate, MemberJoinError> {
-    let mut asked: u32 = 0;
+    let mut attempts: u32 = 0;
     loop {
         let mut problem = String::new();
         let mut queue: Vec<String> = peers.to_vec();
@@ -79,10 +79,10 @@ pub async fn join(
                 }
             }
         }
-        if asked.is_multiple_of(SAY_EVERY) {
+        if attempts.is_multiple_of(SAY_EVERY) {
             tracing::warn!(problem, address = %request.address, "This member has not joined yet; retrying.");
         }
-        asked += 1;
+        attempts += 1;
         clock.sleep(PAUSE).await;
     }
 }

@@ -471,14 +471,14 @@ impl PeerLink {
     }
 
     /// Logs a TLS trust failure once, because it persists until an operator acts.
-    fn log_trust_failure(&self, status: &Status, said: &mut Option<&'static str>) {
+    fn log_trust_failure(&self, status: &Status, last_logged: &mut Option<&'static str>) {
         let refused = oast_tls::reason(status).cloned();
         let Some(refused) = refused.or_else(|| self.options.dialer.refusal()) else {
             return;
         };
         let kind = refused.problem.label();
-        if refused.problem.is_distrust() && *said != Some(kind) {
-            *said = Some(kind);
+        if refused.problem.is_distrust() && *last_logged != Some(kind) {
+            *last_logged = Some(kind);
             tracing::error!(
                 address = refused.address,
                 "No connection to a member: {}.",
